@@ -88,7 +88,8 @@ impl Docker {
     pub(super) async fn get(&mut self, path: &str) -> Result<Incoming> {
         self.0.ready().await.context("the connection has ended")?;
         let request = http::Request::get(path).header(HOST, "docker").body(Empty::new())?;
-        let response = self.0.send_request(request).await.with_context(|| format!("no response to {path}"))?;
+        let response =
+            self.0.send_request(request).await.with_context(|| format!("no response to {path}"))?;
         ensure!(response.status().is_success(), "{path} returned {}", response.status());
         Ok(response.into_body())
     }
@@ -117,7 +118,11 @@ async fn fill(site: &Site, node: &str) -> Result<()> {
             note(&format!("{count} tasks exist after {:.1} s", begun.elapsed().as_secs_f64()));
             return Ok(());
         }
-        ensure!(begun.elapsed() < TASKS_TIMEOUT, "there are {count} tasks after {} s", TASKS_TIMEOUT.as_secs());
+        ensure!(
+            begun.elapsed() < TASKS_TIMEOUT,
+            "there are {count} tasks after {} s",
+            TASKS_TIMEOUT.as_secs()
+        );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

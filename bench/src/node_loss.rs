@@ -106,7 +106,8 @@ async fn trial(site: &Site, victim: &str) -> Result<Trial> {
         let (request, lost) = (request.clone(), lost.clone());
         replaced.spawn(async move {
             loop {
-                if let Ok(Ok(list)) = tokio::time::timeout(CALL_TIMEOUT, client.tasks(request.clone())).await {
+                if let Ok(Ok(list)) = tokio::time::timeout(CALL_TIMEOUT, client.tasks(request.clone())).await
+                {
                     let runs =
                         |task: &&pb::Task| task.observed() == pb::Observed::Running && task.node != lost;
                     if list.tasks.iter().filter(runs).count() >= REPLICAS as usize {
@@ -119,7 +120,8 @@ async fn trial(site: &Site, victim: &str) -> Result<Trial> {
     }
     site.with(victim, Lab::kill).await?;
     let first = tokio::time::timeout(WAIT_TIMEOUT, replaced.join_next()).await;
-    let first = first.ok().flatten().with_context(|| format!("not replaced in {} s", WAIT_TIMEOUT.as_secs()))?;
+    let first =
+        first.ok().flatten().with_context(|| format!("not replaced in {} s", WAIT_TIMEOUT.as_secs()))?;
     let at = first.context("a poller has panicked")?;
     drop(replaced);
 

@@ -15,7 +15,7 @@ use rswarm::rpc::dial::Dialer;
 use rswarm_control::model::Role;
 use rswarm_control::{Proposal, State};
 use rswarm_proto::store;
-use rswarm_raft::{Incarnation, Log, Member, RaftId, begin_with};
+use rswarm_raft::{ClusterEpoch, Log, Member, RaftId, begin_with};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -87,7 +87,7 @@ fn raft_member_of(state: &State, base: &Path) -> Result<(LogLocation, Member)> {
     let seat = me.raft.context("a manager without a seat")?.0;
     let state_dir = base.join("restart");
     std::fs::create_dir_all(&state_dir).with_context(|| format!("cannot create {}", state_dir.display()))?;
-    let incarnation = Incarnation::FIRST;
+    let incarnation = ClusterEpoch::FIRST;
     let place = LogLocation { state_dir, seat, cluster: cluster.id, incarnation, patient: false };
     let member = Member { id: RaftId(seat), addr: me.addr.clone(), node: me.id.to_string() };
     Ok((place, member))

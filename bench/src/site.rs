@@ -111,8 +111,7 @@ impl Site {
     pub fn control_group(&self) -> Result<String> {
         let line = std::fs::read(format!("/proc/{}/cmdline", self.daemon("n1")?)).context("n1 has ended")?;
         let words = split(&line);
-        let at =
-            words.iter().position(|word| word == "--cgroup-parent").context("n1 has no cgroup")?;
+        let at = words.iter().position(|word| word == "--cgroup-parent").context("n1 has no cgroup")?;
         let own = words.get(at + 1).context("n1 has no cgroup")?;
         let (lab, _) = own.trim_matches('/').rsplit_once('/').context("n1 has no lab above its group")?;
         Ok(lab.to_owned())
@@ -272,7 +271,11 @@ impl Site {
             left = live.iter().map(|task| format!("{:?}", task.observed())).collect();
             tokio::time::sleep(PAUSE).await;
         }
-        bail!("{service} does not have {replicas} tasks after {} s: {}", WAIT_TIMEOUT.as_secs(), left.join(", "))
+        bail!(
+            "{service} does not have {replicas} tasks after {} s: {}",
+            WAIT_TIMEOUT.as_secs(),
+            left.join(", ")
+        )
     }
 }
 

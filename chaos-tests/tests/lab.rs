@@ -95,7 +95,7 @@ fn a_link_is_made_late_and_lossy_and_whole_again() -> Result<()> {
     let carried = lab.carried()?;
     ensure!(carried.given > 0 && carried.given == carried.taken, "what was late came: {carried:?}");
     let refused = lab.link("n1", "n1", Link { loss: 1, ..Link::default() }).unwrap_err().to_string();
-    ensure!(refused.contains("no link to itself"), "{refused}");
+    ensure!(refused.contains("a link needs two different nodes"), "{refused}");
 
     lab.heal()?;
     ensure!(lab.status()?.links.is_empty());
@@ -183,7 +183,7 @@ fn a_daemon_dies_alone() -> Result<()> {
     lab.daemon_start("n2")?;
     expect_heard(&lab, "n1", "n2")?;
     let again = lab.daemon_start("n2").unwrap_err().to_string();
-    ensure!(again.contains("runs already"), "{again}");
+    ensure!(again.contains("is already running"), "{again}");
     Ok(())
 }
 
@@ -210,7 +210,7 @@ fn a_command_in_a_node_sees_a_machine() -> Result<()> {
 
     let began = Instant::now();
     let late = n2.exec_within(&["sleep", "1000"], Duration::from_millis(300)).unwrap_err().to_string();
-    ensure!(late.contains("did not end") && began.elapsed() < Duration::from_secs(10), "{late}");
+    ensure!(late.contains("did not exit") && began.elapsed() < Duration::from_secs(10), "{late}");
     eventually("the late command is gone", || {
         Ok(!n2.exec(&["sh", "-c", "cat /proc/[0-9]*/cmdline"])?.stdout.contains("sleep\x001000"))
     })
@@ -304,7 +304,7 @@ fn a_disk_of_its_own_is_small_outlives_a_power_cycle_and_goes_with_the_lab() -> 
     ensure!(!mounts.contains(&*directory.to_string_lossy()), "{mounts}");
     let refused =
         Lab::up(&Options { disks: vec![(None, 1 << 20)], ..options(&base, "tiny", 1) }).unwrap_err();
-    ensure!(refused.to_string().contains("cannot begin on a disk of 1 MiB"), "{refused}");
+    ensure!(refused.to_string().contains("a disk of 1 MiB is too small"), "{refused}");
     Ok(())
 }
 
@@ -528,9 +528,9 @@ fn impossible_labs_are_refused() -> Result<()> {
         Options { backend: Backend::Debian { memory_mib: 1024 }, daemon_command: None, ..good.clone() };
     let two_firewalls = vec![(None, HostService::Ufw), (Some("n2".into()), HostService::Firewalld)];
     for (bad, why) in [
-        (Options { name: "../x".into(), ..good.clone() }, "cannot name a lab"),
+        (Options { name: "../x".into(), ..good.clone() }, "invalid lab name"),
         (Options { nodes: 0, ..good.clone() }, "1 to 200 nodes"),
-        (Options { managers: 4, ..good.clone() }, "1 to 3 can be managers"),
+        (Options { managers: 4, ..good.clone() }, "1 to 3 managers"),
         (Options { services: vec![(None, HostService::Ufw)], ..good.clone() }, "needs Debian nodes"),
         (Options { disks: vec![(None, 1 << 30)], ..debian.clone() }, "do not support --disk"),
         (
@@ -538,7 +538,7 @@ fn impossible_labs_are_refused() -> Result<()> {
             "no node \"n9\"",
         ),
         (Options { services: two_firewalls, ..debian.clone() }, "n2 can enable only one"),
-        (Options { base: "/run/labs".into(), ..good.clone() }, "cannot lie in"),
+        (Options { base: "/run/labs".into(), ..good.clone() }, "cannot store labs in"),
         (Options { program: "/no/such/rswarm".into(), ..good.clone() }, "/no/such/rswarm"),
     ] {
         let error = format!("{:#}", Lab::up(&bad).unwrap_err());

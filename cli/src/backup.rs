@@ -42,7 +42,7 @@ impl Backup {
         let printed = passphrase.is_none().then(|| key.to_string());
         let request = pb::BackupRequest { key: key.as_bytes().to_vec().into(), passphrase };
         let mut stream =
-            cx.client().await?.local.backup(request).await.answered().context("cannot back up")?;
+            cx.client().await?.local.backup(request).await.into_message().context("cannot back up")?;
 
         let (done, bytes) = match to_stdout {
             true => {
@@ -125,7 +125,7 @@ async fn copy(
     let mut progress = cx.progress();
     let mut bytes = 0u64;
     let done = loop {
-        let chunk = stream.message().await.answered().context("cannot back up")?;
+        let chunk = stream.message().await.into_message().context("cannot back up")?;
         let chunk = chunk.context("the daemon closed the connection before the backup was complete")?;
         out.write_all(&chunk.data).context("cannot write the backup")?;
         bytes += chunk.data.len() as u64;

@@ -42,12 +42,12 @@ impl Ca {
         let mut client = cx.client().await?;
         if self.finish {
             let ended = client.control.end_rotation(pb::EndRotationRequest {}).await;
-            ended.answered().context("cannot finish the rotation")?;
+            ended.into_message().context("cannot finish the rotation")?;
             writeln!(cx.out, "The old root certificate is no longer trusted.")?;
             return Ok(());
         }
         if !self.rotate {
-            let cluster = client.control.get_cluster(pb::GetClusterRequest {}).await.answered()?;
+            let cluster = client.control.get_cluster(pb::GetClusterRequest {}).await.into_message()?;
             if let Some(format) = self.format {
                 let text = inspect::print(&[view(&cluster)], Some(&format))?;
                 return cx.print(&text);
@@ -59,7 +59,7 @@ impl Ca {
             return Ok(());
         }
         let begun = client.control.rotate_root(pb::RotateRootRequest {}).await;
-        let digest = begun.answered().context("cannot rotate the root certificate")?.digest;
+        let digest = begun.into_message().context("cannot rotate the root certificate")?.digest;
         if !self.detach {
             self.wait(cx, &mut client).await?;
         }
@@ -73,7 +73,8 @@ impl Ca {
         tokio::pin!(deadline);
         let mut last = pb::RotationProgress::default();
         'watching: loop {
-            let mut stream = client.control.watch_rotation(pb::WatchRotationRequest {}).await.answered()?;
+            let mut stream =
+                client.control.watch_rotation(pb::WatchRotationRequest {}).await.into_message()?;
             loop {
                 tokio::select! {
                     message = stream.message() => match message {

@@ -37,7 +37,7 @@ impl Down {
             return remove(cx, &mut client, &name, &self.wait).await;
         }
         let sets = client.control.list_sets(pb::ListSetsRequest::default()).await;
-        let sets = sets.answered()?.sets;
+        let sets = sets.into_message()?.sets;
         // The services may be gone already.
         let names = match sets.into_iter().find(|set| set.owner == name) {
             Some(set) => {

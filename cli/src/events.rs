@@ -72,8 +72,9 @@ impl Events {
             follow: self.follow,
         };
         let mut client = cx.client().await?;
-        let mut stream = client.events.events(request).await.answered().context("cannot read the events")?;
-        while let Some(batch) = stream.message().await.answered()? {
+        let mut stream =
+            client.events.events(request).await.into_message().context("cannot read the events")?;
+        while let Some(batch) = stream.message().await.into_message()? {
             if batch.forgotten != 0 {
                 let text = format!("Note: events up to log entry {} are no longer retained", batch.forgotten);
                 writeln!(cx.err, "{}", cx.paint(Color::Yellow, "Note:", &text))?;

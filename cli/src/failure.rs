@@ -76,7 +76,7 @@ pub struct Ended(pub u8);
 
 /// The printed form of an error: the whole chain on one line, then the advice.
 pub fn report(error: &anyhow::Error) -> String {
-    let mut text = format!("Error: {}\n", rswarm_proto::errors::words(error));
+    let mut text = format!("Error: {}\n", rswarm_proto::errors::message(error));
     let help = |cause: &(dyn std::error::Error + 'static)| match cause.downcast_ref::<Failure>() {
         Some(failure) => failure.help.clone(),
         None => cause.downcast_ref::<rswarm_client::Error>()?.help.clone(),
@@ -105,13 +105,13 @@ pub trait IntoMessage {
     type Message;
 
     /// The message, or the failure that the status describes.
-    fn answered(self) -> Result<Self::Message, Failure>;
+    fn into_message(self) -> Result<Self::Message, Failure>;
 }
 
 impl<T> IntoMessage for Result<tonic::Response<T>, tonic::Status> {
     type Message = T;
 
-    fn answered(self) -> Result<T, Failure> {
+    fn into_message(self) -> Result<T, Failure> {
         self.map(tonic::Response::into_inner).map_err(|status| refused(&status))
     }
 }
@@ -120,7 +120,7 @@ impl<T> IntoMessage for Result<tonic::Response<T>, tonic::Status> {
 impl<T> IntoMessage for Result<Option<T>, tonic::Status> {
     type Message = Option<T>;
 
-    fn answered(self) -> Result<Option<T>, Failure> {
+    fn into_message(self) -> Result<Option<T>, Failure> {
         self.map_err(|status| refused(&status))
     }
 }

@@ -61,7 +61,7 @@ impl Init {
             true => ("cannot force a new cluster", render_recovered),
             false => ("cannot initialize the cluster", render),
         };
-        let response = response.answered().context(what)?;
+        let response = response.into_message().context(what)?;
         doctor::warn(cx, &response.warnings)?;
         cx.print(&render(&response))
     }

@@ -48,7 +48,7 @@ impl Join {
         if response.is_err() {
             started.undo(&mut client).await;
         }
-        let response = response.answered().context("cannot join the cluster")?;
+        let response = response.into_message().context("cannot join the cluster")?;
         doctor::warn(cx, &response.warnings)?;
         let role = if response.role() == pb::Role::Manager { "manager" } else { "worker" };
         writeln!(cx.out, "This node joined a cluster as a {role}.")?;

@@ -26,10 +26,10 @@ impl JoinToken {
         let tokens = if self.rotate {
             let role = pb::Role::from(self.role).into();
             let rotated = client.control.rotate_join_token(pb::RotateJoinTokenRequest { role }).await;
-            rotated.answered().context("cannot rotate the join token")?
+            rotated.into_message().context("cannot rotate the join token")?
         } else {
             let tokens = client.control.get_join_tokens(pb::GetJoinTokensRequest {}).await;
-            tokens.answered().context("cannot read the join token")?
+            tokens.into_message().context("cannot read the join token")?
         };
         let token = match self.role {
             RoleArg::Worker => tokens.worker,

@@ -34,7 +34,7 @@ impl Leave {
             );
         }
         let left = client.local.leave(pb::LeaveRequest { force, keep_volumes }).await;
-        cx.warn(&left.answered().context("cannot leave the cluster")?.warnings)?;
+        cx.warn(&left.into_message().context("cannot leave the cluster")?.warnings)?;
         writeln!(cx.out, "Node left the cluster.")?;
         Ok(())
     }

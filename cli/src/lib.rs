@@ -35,7 +35,6 @@ mod network;
 mod node;
 pub mod output;
 pub mod parser;
-pub mod picture;
 pub mod prompt;
 mod ps;
 mod rejoin;
@@ -52,6 +51,7 @@ mod update;
 pub mod usage;
 mod version;
 pub mod view;
+pub mod view_model;
 mod volume;
 mod why;
 

@@ -5,13 +5,12 @@ use crate::{Client, IntoMessage, pb};
 use anyhow::Result;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use pb::container::State;
-use rswarm_proto::errors::IS_WORKER;
+use rswarm_proto::errors::Reason;
 use tonic::{Code, Status};
 
 /// Whether the error only means that no leader is reachable.
 pub(crate) fn is_without_leader(status: &Status) -> bool {
-    // Daemons of earlier versions mark the error on a worker only by its text.
-    status.code() == Code::Unavailable || status.message().starts_with(IS_WORKER)
+    status.code() == Code::Unavailable || Reason::of(status) == Some(Reason::NotManager)
 }
 
 /// The id of the running task of this node that `text` names.
@@ -51,7 +50,7 @@ pub(crate) async fn logs(
         let &pb::LogsRequest { follow, tail, since_ms, until_ms, .. } = request;
         let of_task =
             pb::TaskLogsRequest { task_id: container.task.clone(), follow, tail, since_ms, until_ms };
-        let lines = client.containers.task_logs(of_task).await.answered()?;
+        let lines = client.containers.task_logs(of_task).await.into_message()?;
         let (task_id, task_name) = (container.task.clone(), container.name.clone());
         let origin = pb::LogLine { task_id, task_name, node_name: hostname.clone(), ..Default::default() };
         streams.push(lines.map(move |line| {

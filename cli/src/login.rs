@@ -64,7 +64,7 @@ impl Login {
             password: password.clone(),
         };
         let mut client = cx.client().await?;
-        let registry = client.local.login(request).await.answered()?.registry;
+        let registry = client.local.login(request).await.into_message()?.registry;
         if self.cluster {
             let stored = credential::store(&mut client, &registry, &username, &password).await;
             stored.context("logged in on this node, but cannot store the credentials in the cluster")?;

@@ -21,7 +21,7 @@ impl Logout {
         let request = pb::LogoutRequest { registry: self.registry.clone() };
         let what = || format!("cannot log out of `{}`", self.registry);
         let mut client = cx.client().await?;
-        let response = client.local.logout(request).await.answered();
+        let response = client.local.logout(request).await.into_message();
         let pb::LogoutResponse { registry, mut known } = response.with_context(what)?;
         if self.cluster {
             known |= credential::remove(&mut client, &registry).await.with_context(what)?;

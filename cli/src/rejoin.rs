@@ -15,7 +15,7 @@ pub struct Rejoin {
 impl Rejoin {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let rejoined = cx.client().await?.local.rejoin(pb::RejoinRequest { addrs: self.addrs }).await;
-        let rejoined = rejoined.answered().context("cannot rejoin the cluster")?;
+        let rejoined = rejoined.into_message().context("cannot rejoin the cluster")?;
         let role = if rejoined.role() == pb::Role::Manager { "manager" } else { "worker" };
         writeln!(cx.out, "This node rejoined the cluster as a {role}.")?;
         Ok(())

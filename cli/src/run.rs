@@ -132,11 +132,11 @@ async fn started(
 ) -> Result<String> {
     let (service, version) = (created.id.clone(), created.version);
     let request = pb::WatchServiceRequest { service, version, ..Default::default() };
-    let mut stream = client.control.watch_service(request).await.answered()?;
+    let mut stream = client.control.watch_service(request).await.into_message()?;
     let mut progress = cx.progress();
     let last = loop {
         let message = tokio::select! {
-            message = stream.message() => message.answered()?,
+            message = stream.message() => message.into_message()?,
             _ = tokio::signal::ctrl_c() => {
                 progress.clear(&mut cx.err)?;
                 return Err(Ended(Exit::Interrupted as u8).into());

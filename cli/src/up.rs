@@ -106,7 +106,7 @@ impl ProjectOptions {
         let declared = source.read(name)?;
         // A rejected key does not matter here, but files that cannot be read may name any volume.
         if declared.name.is_none() {
-            source.print_diagnostics(cx, &declared.remarks)?;
+            source.print_diagnostics(cx, &declared.diagnostics)?;
         }
         let external = declared.external.into_iter();
         Ok(external.filter(|(kind, _)| *kind == "volume").map(|(_, name)| name).collect())

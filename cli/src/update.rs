@@ -56,7 +56,7 @@ impl Update {
         };
         let mut client = cx.client().await?;
         let updated = client.control.update_cluster(request).await;
-        cx.warn(&updated.answered().context("cannot update the cluster")?.warnings)?;
+        cx.warn(&updated.into_message().context("cannot update the cluster")?.warnings)?;
         writeln!(cx.out, "Cluster updated.")?;
         Ok(())
     }

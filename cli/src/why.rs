@@ -45,7 +45,8 @@ impl Why {
         {
             explanation = client.insight.why(request).await;
         }
-        let explanation = explanation.answered().with_context(|| format!("cannot explain `{}`", self.of))?;
+        let explanation =
+            explanation.into_message().with_context(|| format!("cannot explain `{}`", self.of))?;
         let text = match self.format {
             Some(format) => inspect::print(&[view(&explanation)], Some(&format))?,
             None => render(&explanation, cx.cluster_now_ms().await, self.no_trunc)?,

@@ -90,15 +90,15 @@ fn templates_give_the_recorded_results() {
 #[test]
 fn a_broken_template_is_an_error_that_says_where() {
     for (source, why) in [
-        ("{{", "1:2: the action is not closed by }}"),
-        ("{{.ID", "1:5: the action is not closed by }}"),
+        ("{{", "1:2: unclosed action: expected }}"),
+        ("{{.ID", "1:5: unclosed action: expected }}"),
         ("{{if .ID}}x", "has no {{end}}"),
         ("{{end}}", "unexpected {{end}}"),
         ("{{else}}", "unexpected {{else}}"),
         ("{{}}", "expected a value"),
         ("{{break}}", "outside of a range"),
-        ("{{\"abc}}", "not closed by \""),
-        ("{{/* x }}", "not closed by */}}"),
+        ("{{\"abc}}", "unterminated quoted string"),
+        ("{{/* x }}", "unclosed comment: expected */}}"),
         ("a\nb{{1x}}", "2:3: bad number \"1x\""),
         ("{{template x}}", "expected a name in quotes"),
     ] {
@@ -110,9 +110,9 @@ fn a_broken_template_is_an_error_that_says_where() {
         ("{{index . 3}}", "out of range"),
         ("{{$x}}", "undefined variable \"$x\""),
         ("{{1 2}}", "can't give argument to non-function"),
-        ("{{len}}", "wrong number or kind of arguments"),
+        ("{{len}}", "wrong number or type of arguments"),
         ("{{pad \"x\" 1 99999999999}}", "from 0 to 4096"),
-        ("{{define \"a\"}}{{template \"a\"}}{{end}}{{template \"a\"}}", "without end"),
+        ("{{define \"a\"}}{{template \"a\"}}{{end}}{{template \"a\"}}", "exceeded maximum template depth"),
     ] {
         let template = Template::parse(source).expect(source);
         let error = template.fill(&Value::List(vec![])).expect_err(source).to_string();

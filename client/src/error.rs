@@ -1,5 +1,6 @@
 //! Errors for rejected requests and unreachable daemons.
 
+use rswarm_proto::errors::Reason;
 use tonic::{Code, Status};
 
 /// A request that failed, with advice for the user.
@@ -8,6 +9,8 @@ use tonic::{Code, Status};
 pub struct Error {
     /// The kind of the failure, for clients that act on it.
     pub code: Code,
+    /// A more specific cause, if the daemon gave one.
+    pub reason: Option<Reason>,
     /// The cause, on one line.
     pub what: String,
     /// Advice on what to do next.
@@ -17,7 +20,7 @@ pub struct Error {
 impl Error {
     /// An error without advice.
     pub fn new(code: Code, what: impl Into<String>) -> Self {
-        Self { code, what: what.into(), help: None }
+        Self { code, reason: None, what: what.into(), help: None }
     }
 
     #[must_use]
@@ -35,7 +38,7 @@ impl From<Status> for Error {
 impl From<&Status> for Error {
     fn from(status: &Status) -> Self {
         let message = status.message();
-        let failed = |what: &str| Self::new(status.code(), what);
+        let failed = |what: &str| Self { reason: Reason::of(status), ..Self::new(status.code(), what) };
         match status.code() {
             Code::Unavailable if message.is_empty() || message.contains("transport error") => {
                 failed("lost the connection to the daemon").help("check the daemon log and `rswarm status`")

@@ -2,13 +2,13 @@
 
 use crate::liveness::{self, Heartbeats};
 use crate::model::{Role, Service};
-use crate::orchestrator::{SLOTS_PER_PASS_MAX, SlotCache, TurnBudget};
+use crate::orchestrator::{PassBudget, SLOTS_PER_PASS_MAX, SlotCache};
 use crate::plan::{Caches, Hold, Plan, PlanBuilder};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use crate::unchanged::UnchangedServices;
 use crate::{
-    allocator, authority, gateways, level, orchestrator, payloads, reaper, rebalance, rollout, scheduler,
+    allocator, gateways, level, orchestrator, payloads, reaper, rebalance, rollout, root_ca, scheduler,
     volumes,
 };
 use std::sync::Arc;
@@ -70,7 +70,7 @@ impl ControlLoop {
     pub fn turn(&mut self, state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Plan {
         let mut builder = PlanBuilder::new(state, now);
         builder.memory = std::mem::take(&mut self.memory);
-        *builder.memory.of() = TurnBudget::default();
+        *builder.memory.of() = PassBudget::default();
         self.build_plan(&mut builder, heartbeats);
         self.memory = std::mem::take(&mut builder.memory);
         self.memory.of::<SlotCache>().keep(|service| !state.task_map(service).is_empty());
@@ -85,7 +85,7 @@ impl ControlLoop {
         raise_level(builder);
         liveness::watch(builder, heartbeats);
         builder.reach = heartbeats.reach(builder.state(), builder.now);
-        authority::step(builder);
+        root_ca::step(builder);
         reaper::end(builder);
         rebalance::step(builder);
         volumes::step(builder);
@@ -136,10 +136,10 @@ impl ControlLoop {
     }
 
     /// Distributes the slot budget of one pass among the services. Skipped services need none.
-    fn budget(&self, builder: &mut PlanBuilder) -> TurnBudget {
+    fn budget(&self, builder: &mut PlanBuilder) -> PassBudget {
         let changed = |service: &&Arc<Service>| self.unchanged.of(builder.state(), service.id).is_none();
         let changed: Vec<Arc<Service>> = builder.state().services().filter(changed).cloned().collect();
-        TurnBudget::of(builder, &changed, self.slots)
+        PassBudget::of(builder, &changed, self.slots)
     }
 }
 

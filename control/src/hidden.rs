@@ -2,7 +2,7 @@
 //! values. When a client writes that back, the value is left unchanged.
 
 use crate::model::{EnvVar, Mount, ServiceSpec};
-use crate::refused::Refused;
+use crate::rejection::Rejection;
 use std::sync::Arc;
 
 /// The text in place of a hidden value.
@@ -83,7 +83,7 @@ fn has_part(name: &str, parts: &[&str]) -> bool {
 ///
 /// # Errors
 /// If a variable has no current value to restore and is unlikely to mean the placeholder literally.
-pub(crate) fn reveal(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Refused> {
+pub(crate) fn reveal(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Rejection> {
     reveal_volume_options(spec, before)?;
     let mut variables = spec.task.containers.iter().flat_map(|container| &container.env);
     if !variables.any(|variable| variable.value == HIDDEN) {
@@ -99,7 +99,7 @@ pub(crate) fn reveal(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Re
     Ok(())
 }
 
-fn reveal_volume_options(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Refused> {
+fn reveal_volume_options(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Rejection> {
     let is_hidden = |mount: &Mount| matches!(mount, Mount::Volume { spec, .. } if spec.options.values().any(|it| it == HIDDEN));
     if !spec.task.containers.iter().flat_map(|container| &container.mounts).any(is_hidden) {
         return Ok(());
@@ -113,7 +113,7 @@ fn reveal_volume_options(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -
                 _ => None,
             });
             *value = current.cloned().ok_or_else(|| {
-                Refused::Invalid(format!(
+                Rejection::Invalid(format!(
                     "volume {source}: `{HIDDEN}` is a placeholder for the hidden option {name}; specify the actual value"
                 ))
             })?;
@@ -123,11 +123,11 @@ fn reveal_volume_options(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -
 }
 
 /// The value that a client's [`HIDDEN`] placeholder stands for.
-fn resolve_placeholder(name: &str, existing: &[EnvVar]) -> Result<String, Refused> {
+fn resolve_placeholder(name: &str, existing: &[EnvVar]) -> Result<String, Rejection> {
     let now = existing.iter().rev().find(|variable| variable.name == name).map(|variable| &variable.value);
     match now {
         Some(value) if value == HIDDEN || is_secret(name, value) => Ok(value.clone()),
-        _ if is_secret_name(name) || has_part(name, &ADDRESSES) => Err(Refused::Invalid(format!(
+        _ if is_secret_name(name) || has_part(name, &ADDRESSES) => Err(Rejection::Invalid(format!(
             "env {name}: `{HIDDEN}` is a placeholder for a hidden value, but the service has no such value to keep; \
              specify the actual value"
         ))),

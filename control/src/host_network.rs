@@ -3,7 +3,7 @@
 
 use crate::ids::ServiceId;
 use crate::model::{HOST_NETWORK, PortMode, ServiceSpec};
-use crate::refused::Refused;
+use crate::rejection::Rejection;
 use crate::state::State;
 
 /// The error for network aliases on the host network.
@@ -16,7 +16,7 @@ pub(crate) fn is_meant(state: &State, name: &str) -> bool {
 }
 
 /// Checks that a service on the host network uses no features of overlay networks.
-pub(crate) fn check(spec: &ServiceSpec) -> Result<(), Refused> {
+pub(crate) fn check(spec: &ServiceSpec) -> Result<(), Rejection> {
     let (task, endpoint) = (&spec.task, &spec.endpoint);
     if !task.is_on_host() {
         return Ok(());
@@ -40,7 +40,7 @@ pub(crate) fn check(spec: &ServiceSpec) -> Result<(), Refused> {
     } else {
         return Ok(());
     };
-    Err(Refused::Invalid(format!("network host: {why}")))
+    Err(Rejection::Invalid(format!("network host: {why}")))
 }
 
 /// A warning about published ports that the cluster does not serve. As in Docker Swarm, they are accepted if

@@ -2,7 +2,7 @@
 
 use crate::ids::{NodeId, ServiceId, TaskId};
 use crate::model::{Content, ContentKind, Network, Node, Observed, Service, Task};
-use crate::refused::Refused;
+use crate::rejection::Rejection;
 use crate::spelling::hint;
 use crate::state::State;
 use std::sync::Arc;
@@ -19,18 +19,18 @@ pub enum ObjectRef {
 }
 
 /// The service that `text` names.
-pub fn find_service(state: &State, text: &str) -> Result<Arc<Service>, Refused> {
+pub fn find_service(state: &State, text: &str) -> Result<Arc<Service>, Rejection> {
     let all = state.services().map(|s| (s.id.to_string(), s.spec.name.clone(), s));
     find("service", text, all.collect())
 }
 
 /// The network that `text` names.
-pub fn find_network(state: &State, text: &str) -> Result<Arc<Network>, Refused> {
+pub fn find_network(state: &State, text: &str) -> Result<Arc<Network>, Rejection> {
     find("network", text, state.networks().map(|n| (n.id.to_string(), n.name.clone(), n)).collect())
 }
 
 /// The secret, config or credential that `text` names.
-pub fn find_content(state: &State, kind: ContentKind, text: &str) -> Result<Arc<Content>, Refused> {
+pub fn find_content(state: &State, kind: ContentKind, text: &str) -> Result<Arc<Content>, Rejection> {
     let all = state.contents_of(kind);
     find(
         kind.word(),
@@ -40,7 +40,7 @@ pub fn find_content(state: &State, kind: ContentKind, text: &str) -> Result<Arc<
 }
 
 /// The node that `text` names. Hostnames need not be unique, so `text` may be ambiguous.
-pub fn find_node(state: &State, text: &str) -> Result<Arc<Node>, Refused> {
+pub fn find_node(state: &State, text: &str) -> Result<Arc<Node>, Rejection> {
     let describe = |node: &Node| {
         let status = format!("{:?}", node.status).to_lowercase();
         format!("{} is {status} at {}", node.id, node.addr)
@@ -50,18 +50,18 @@ pub fn find_node(state: &State, text: &str) -> Result<Arc<Node>, Refused> {
 }
 
 /// The task that `text` names. `web.1` is the newest live task of that slot, or else the newest task.
-pub fn find_task(state: &State, text: &str) -> Result<Arc<Task>, Refused> {
+pub fn find_task(state: &State, text: &str) -> Result<Arc<Task>, Rejection> {
     find_task_that(state, text, |_| true)
 }
 
 /// The task that `text` names, preferring a running one: `exec` and similar commands need a container, and a
 /// newer task of the same slot may still be waiting to replace it.
-pub fn find_running_task(state: &State, text: &str) -> Result<Arc<Task>, Refused> {
+pub fn find_running_task(state: &State, text: &str) -> Result<Arc<Task>, Rejection> {
     find_task_that(state, text, |task| task.observed == Observed::Running)
 }
 
 /// As [`find_running_task`], but also prefers an exited task, which has files, to one that has not started.
-pub fn find_started_task(state: &State, text: &str) -> Result<Arc<Task>, Refused> {
+pub fn find_started_task(state: &State, text: &str) -> Result<Arc<Task>, Rejection> {
     let running = find_running_task(state, text)?;
     match running.observed {
         Observed::Starting | Observed::Running => Ok(running),
@@ -72,7 +72,7 @@ pub fn find_started_task(state: &State, text: &str) -> Result<Arc<Task>, Refused
 }
 
 /// Among the tasks with this name, prefers one that `fits`, then a live one, then the newest.
-fn find_task_that(state: &State, text: &str, fits: fn(&Task) -> bool) -> Result<Arc<Task>, Refused> {
+fn find_task_that(state: &State, text: &str, fits: fn(&Task) -> bool) -> Result<Arc<Task>, Rejection> {
     let named = state.tasks().filter(|task| task.name() == text);
     let named = named.max_by_key(|task| (fits(task), task.is_live(), task.meta.number));
     match named {
@@ -97,7 +97,7 @@ impl TaskSelection {
         services: &[String],
         nodes: &[String],
         tasks: &[String],
-    ) -> Result<Self, Refused> {
+    ) -> Result<Self, Rejection> {
         let services = services.iter().map(|text| find_service(state, text).map(|service| service.id));
         let nodes = nodes.iter().map(|text| find_node(state, text).map(|node| node.id));
         let tasks = tasks.iter().map(|text| find_task(state, text).map(|task| task.id));
@@ -126,7 +126,7 @@ impl TaskSelection {
 
 /// The task, service or node that `text` names. With an empty `kind`, a service wins over a node and a node
 /// over a task.
-pub fn find_any(state: &State, text: &str, kind: &str) -> Result<ObjectRef, Refused> {
+pub fn find_any(state: &State, text: &str, kind: &str) -> Result<ObjectRef, Rejection> {
     let service = || find_service(state, text).map(|service| ObjectRef::Service(service.id));
     let node = || find_node(state, text).map(|node| ObjectRef::Node(node.id));
     let task = || find_task(state, text).map(|task| ObjectRef::Task(task.id));
@@ -137,23 +137,23 @@ pub fn find_any(state: &State, text: &str, kind: &str) -> Result<ObjectRef, Refu
         "" => {}
         other => {
             let why = format!("unknown object type `{other}`; expected task, service or node");
-            return Err(Refused::Invalid(why));
+            return Err(Rejection::Invalid(why));
         }
     }
     let mut hints = Vec::new();
     for found in [service(), node(), task()] {
         match found {
-            Err(Refused::NotFound(message)) => hints.push(message),
+            Err(Rejection::NotFound(message)) => hints.push(message),
             found => return found,
         }
     }
     let hint = hints.iter().find_map(|message| message.split_once("; ")).map_or("", |(_, hint)| hint);
     let hint = if hint.is_empty() { String::new() } else { format!("; {hint}") };
-    Err(Refused::NotFound(format!("no such task, service or node: {text}{hint}")))
+    Err(Rejection::NotFound(format!("no such task, service or node: {text}{hint}")))
 }
 
 /// A full id takes precedence over a name, and a name over an id prefix.
-fn find<T>(kind: &str, text: &str, all: Vec<(String, String, &Arc<T>)>) -> Result<Arc<T>, Refused> {
+fn find<T>(kind: &str, text: &str, all: Vec<(String, String, &Arc<T>)>) -> Result<Arc<T>, Rejection> {
     find_described(kind, text, all, |id, _| id.to_owned())
 }
 
@@ -163,9 +163,9 @@ fn find_described<T>(
     text: &str,
     all: Vec<(String, String, &Arc<T>)>,
     describe: impl Fn(&str, &T) -> String,
-) -> Result<Arc<T>, Refused> {
+) -> Result<Arc<T>, Rejection> {
     if text.is_empty() {
-        return Err(Refused::Invalid(format!("no {kind} specified; provide its name, id or id prefix")));
+        return Err(Rejection::Invalid(format!("no {kind} specified; provide its name, id or id prefix")));
     }
     if let Some((_, _, object)) = all.iter().find(|(id, _, _)| id == text) {
         return Ok(Arc::clone(object));
@@ -181,7 +181,7 @@ fn find_described<T>(
                 let ids: Vec<String> =
                     several.iter().take(3).map(|(id, _, object)| describe(id, object)).collect();
                 let (count, ids) = (several.len(), ids.join(", "));
-                return Err(Refused::Invalid(format!(
+                return Err(Rejection::Invalid(format!(
                     "`{text}` is ambiguous: it matches {count} {kind}s ({ids}{}); use a longer id",
                     if count > 3 { ", …" } else { "" },
                 )));
@@ -189,7 +189,7 @@ fn find_described<T>(
         }
     }
     let hint = hint(text, all.iter().map(|(_, name, _)| name.as_str()));
-    Err(Refused::NotFound(format!("no such {kind}: {text}{hint}")))
+    Err(Rejection::NotFound(format!("no such {kind}: {text}{hint}")))
 }
 
 #[cfg(test)]
@@ -225,7 +225,7 @@ mod tests {
         assert_eq!(count(&["web"], &["n1"], &[]), Ok(2));
         assert_eq!(count(&["web", "db"], &[], &["web.1", "db.1"]), Ok(2));
         assert_eq!(count(&["web"], &["m1"], &[]), Ok(0));
-        assert!(matches!(count(&["cache"], &[], &[]), Err(Refused::NotFound(_))));
+        assert!(matches!(count(&["cache"], &[], &[]), Err(Rejection::NotFound(_))));
     }
 
     #[test]

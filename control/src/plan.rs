@@ -2,7 +2,7 @@
 
 use crate::ids::{NodeId, ServiceId, TaskId};
 use crate::model::{Desired, Node, Slot, Task};
-use crate::state::{Change, NewTask, State, Turn};
+use crate::state::{Change, NewTask, State, Transaction};
 use crate::time::Timestamp;
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -28,7 +28,7 @@ pub(crate) struct PlanBuilder {
     pub(crate) memory: Caches,
     /// Which nodes have sent the leader a heartbeat.
     pub(crate) reach: Reach,
-    turn: Turn,
+    turn: Transaction,
     plan: Plan,
     holds: Vec<Hold>,
 }
@@ -39,7 +39,7 @@ impl PlanBuilder {
             now,
             memory: Caches::default(),
             reach: Reach::All,
-            turn: Turn::new(state.clone(), state.index() + 1, now),
+            turn: Transaction::new(state.clone(), state.index() + 1, now),
             plan: Plan::default(),
             holds: Vec::new(),
         }

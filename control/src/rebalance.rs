@@ -9,7 +9,7 @@ use crate::lookup::find_service;
 use crate::model::{Availability, Mode, NodeStatus, Observed, Rebalance, Service, Task};
 use crate::orchestrator::{self, AUTHOR};
 use crate::plan::{HoldReason, HoldSubject, PlanBuilder};
-use crate::refused::Refused;
+use crate::rejection::Rejection;
 use crate::scheduler::{NodeSet, movable};
 use crate::state::{Answer, Change, State};
 use crate::time::Timestamp;
@@ -29,20 +29,21 @@ pub(crate) fn admit(
     state: &State,
     names: &[String],
     now: Timestamp,
-) -> Result<(Vec<Change>, Answer), Refused> {
+) -> Result<(Vec<Change>, Answer), Rejection> {
     if state.level() < level::REBALANCE {
-        return Err(Refused::FailedPrecondition(
+        return Err(Rejection::FailedPrecondition(
             "rebalancing requires all managers to run this version: upgrade the other managers first".into(),
         ));
     }
     let services: Vec<Arc<Service>> = match names {
         [] => state.services().filter(|service| obstacle(state, service).is_none()).cloned().collect(),
         names => {
-            let found: Result<Vec<_>, Refused> = names.iter().map(|name| find_service(state, name)).collect();
+            let found: Result<Vec<_>, Rejection> =
+                names.iter().map(|name| find_service(state, name)).collect();
             let found = found?;
             if let Some((service, why)) = found.iter().find_map(|s| obstacle(state, s).map(|why| (s, why))) {
                 let name = &service.spec.name;
-                return Err(Refused::FailedPrecondition(format!(
+                return Err(Rejection::FailedPrecondition(format!(
                     "service {name} cannot be rebalanced: {why}"
                 )));
             }

@@ -3,7 +3,7 @@
 use crate::ids::ServiceId;
 use crate::model::Node;
 use crate::state::State;
-use crate::{api_programs, conditions, host_network, nowhere, route_status, volumes, writers};
+use crate::{api_programs, conditions, host_network, route_status, unschedulable, volumes, writers};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,7 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 pub fn service_warnings(state: &State, service: ServiceId) -> Vec<String> {
     let mut warnings = writers::warnings(state, service);
     warnings.extend(volumes::warnings(state, service));
-    warnings.extend(nowhere::reasons(state, service));
+    warnings.extend(unschedulable::reasons(state, service));
     warnings.extend(host_network::warning(state, service));
     warnings.extend(api_programs::warning(state, service));
     warnings.extend(api_programs::full_access_warning(state, service));

@@ -2,11 +2,15 @@
 
 use crate::level;
 use crate::model::{Description, NodeStatus, PortSpec, ServiceSpec};
-use crate::refused::Refused;
+use crate::rejection::Rejection;
 use crate::state::State;
 
 /// Checks that the managers can store the whole spec, and that nodes support what is new in it.
-pub(crate) fn admits(state: &State, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Refused> {
+pub(crate) fn admits(
+    state: &State,
+    spec: &ServiceSpec,
+    before: Option<&ServiceSpec>,
+) -> Result<(), Rejection> {
     let allow = &spec.endpoint.allow;
     if !allow.is_empty() && before.is_none_or(|before| before.endpoint.allow != *allow) {
         enforced(state)?;
@@ -37,7 +41,7 @@ pub(crate) fn admits(state: &State, spec: &ServiceSpec, before: Option<&ServiceS
 }
 
 /// Checks that managers can store the options and settings of routes, and that all nodes apply them.
-pub fn http_options(state: &State) -> Result<(), Refused> {
+pub fn http_options(state: &State) -> Result<(), Rejection> {
     has_level(state, level::HTTP_OPTIONS)?;
     require_on_all_nodes(state, level::HTTP_OPTIONS, "support HTTP route options")
 }
@@ -48,7 +52,7 @@ pub(crate) fn follows_compose(state: &State) -> bool {
 }
 
 /// Checks that the managers can store the whole spec. An older manager would drop the fields that it does not know.
-fn stores(state: &State, spec: &ServiceSpec) -> Result<(), Refused> {
+fn stores(state: &State, spec: &ServiceSpec) -> Result<(), Rejection> {
     has_level(state, level::of_spec(spec))
 }
 
@@ -56,11 +60,11 @@ fn stores(state: &State, spec: &ServiceSpec) -> Result<(), Refused> {
 ///
 /// # Errors
 /// If some of them do not.
-pub fn has_level(state: &State, needed: u32) -> Result<(), Refused> {
+pub fn has_level(state: &State, needed: u32) -> Result<(), Rejection> {
     if needed <= state.level() {
         return Ok(());
     }
-    Err(Refused::FailedPrecondition(format!(
+    Err(Rejection::FailedPrecondition(format!(
         "some managers run an rswarm version that does not support these options (feature level {}, required: \
          {needed}): upgrade all managers first",
         state.level()
@@ -68,32 +72,32 @@ pub fn has_level(state: &State, needed: u32) -> Result<(), Refused> {
 }
 
 /// Checks that managers can store network policies, and that all nodes enforce them.
-pub(crate) fn enforced(state: &State) -> Result<(), Refused> {
+pub(crate) fn enforced(state: &State) -> Result<(), Rejection> {
     has_level(state, level::POLICY)?;
     require_on_all_nodes(state, level::POLICY, "enforce network policies")
 }
 
 /// Checks that managers can store a rotation of the root certificate, and that all nodes follow it.
-pub(crate) fn rotates(state: &State) -> Result<(), Refused> {
+pub(crate) fn rotates(state: &State) -> Result<(), Rejection> {
     has_level(state, level::ROTATION)?;
     require_on_all_nodes(state, level::ROTATION, "support CA rotation")
 }
 
 /// Checks that managers can store secrets, configs and credentials.
-pub(crate) fn keeps_contents(state: &State) -> Result<(), Refused> {
+pub(crate) fn keeps_contents(state: &State) -> Result<(), Rejection> {
     has_level(state, level::CONTENTS)
 }
 
 /// Checks that managers can store which stack an object belongs to.
-pub(crate) fn declares(state: &State) -> Result<(), Refused> {
+pub(crate) fn declares(state: &State) -> Result<(), Rejection> {
     has_level(state, level::DECLARATIONS)
 }
 
-fn require_on_all_nodes(state: &State, needed: u32, what: &str) -> Result<(), Refused> {
+fn require_on_all_nodes(state: &State, needed: u32, what: &str) -> Result<(), Rejection> {
     let mut present = state.nodes().filter(|node| node.status != NodeStatus::Left);
     match present.find(|node| level::of(&node.description) < needed) {
         None => Ok(()),
-        Some(node) => Err(Refused::FailedPrecondition(format!(
+        Some(node) => Err(Rejection::FailedPrecondition(format!(
             "node {} runs an rswarm version that does not {what}: upgrade it first, or remove it if it is gone",
             node.hostname
         ))),
@@ -104,7 +108,7 @@ fn require_on_all_nodes(state: &State, needed: u32, what: &str) -> Result<(), Re
 ///
 /// # Errors
 /// If the daemon would not understand the log.
-pub fn check(state: &State, hostname: &str, description: &Description) -> Result<(), Refused> {
+pub fn check(state: &State, hostname: &str, description: &Description) -> Result<(), Rejection> {
     let (its, ours) = (level::of(description), state.level());
     if its >= ours {
         return Ok(());
@@ -113,7 +117,7 @@ pub fn check(state: &State, hostname: &str, description: &Description) -> Result
         "" => "an unknown rswarm version".to_owned(),
         version => format!("rswarm {version}"),
     };
-    Err(Refused::FailedPrecondition(format!(
+    Err(Rejection::FailedPrecondition(format!(
         "{hostname} runs {version}, which supports feature level {its}, but this cluster is at feature \
          level {ours}: install the managers' version on it"
     )))
@@ -176,7 +180,7 @@ mod tests {
         let mut waiting = spec("web", 1);
         assert_eq!(stores(&testbed.state, &waiting), Ok(()));
         waiting.depends_on.insert("db".into(), Condition::Started);
-        assert!(matches!(stores(&testbed.state, &waiting), Err(Refused::FailedPrecondition(_))));
+        assert!(matches!(stores(&testbed.state, &waiting), Err(Rejection::FailedPrecondition(_))));
         testbed.upgrade();
         assert_eq!(stores(&testbed.state, &waiting), Ok(()));
     }

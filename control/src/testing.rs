@@ -1,6 +1,6 @@
 //! A small cluster for unit tests.
 
-use crate::admission::{self, Answer, Init, Join, Refused, Request, Session};
+use crate::admission::{self, Answer, Init, Join, Rejection, Request, Session};
 use crate::control_loop::{ControlLoop, tick};
 use crate::ids::{NodeId, PayloadId, ServiceId, TaskId};
 use crate::liveness::Heartbeats;
@@ -42,7 +42,7 @@ impl Testbed {
         self.state.apply(self.index, &Proposal { changes, at: self.now })
     }
 
-    pub(crate) fn ask(&mut self, request: &Request) -> Result<Answer, Refused> {
+    pub(crate) fn ask(&mut self, request: &Request) -> Result<Answer, Rejection> {
         let (changes, answer) = admission::admit(&self.state, request, self.now)?;
         self.commit(changes).expect("what was just admitted can be applied");
         Ok(answer)

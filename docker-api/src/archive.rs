@@ -1,7 +1,7 @@
 //! Files of a container, which `docker cp` reads and writes as tar archives.
 
 use crate::containers::Containers;
-use crate::door::{Door, input};
+use crate::task_stream::{TaskStream, input};
 use crate::{Api, Call, Failure, Reply, pb};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -36,7 +36,9 @@ pub(crate) async fn read(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
             break stat;
         }
         match stream.next().await? {
-            Some(Output::Stdout(bytes)) if begin.len() < PREAMBLE_BYTES_MAX => begin.extend_from_slice(&bytes),
+            Some(Output::Stdout(bytes)) if begin.len() < PREAMBLE_BYTES_MAX => {
+                begin.extend_from_slice(&bytes)
+            }
             Some(Output::Failed(failed)) => return Err(missing(&path, name, &failed.words)),
             _ => return Err(missing(&path, name, "the node sent no archive")),
         }
@@ -51,7 +53,7 @@ pub(crate) async fn read(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     Ok(Reply::stream("application/x-tar", receiver).header(HeaderName::from_static(STAT), stat))
 }
 
-async fn send(begin: Bytes, mut stream: Door, sender: mpsc::Sender<io::Result<Bytes>>) {
+async fn send(begin: Bytes, mut stream: TaskStream, sender: mpsc::Sender<io::Result<Bytes>>) {
     let mut chunk = Ok(begin);
     loop {
         let failed = chunk.is_err();
@@ -67,7 +69,7 @@ async fn send(begin: Bytes, mut stream: Door, sender: mpsc::Sender<io::Result<By
             Ok(Some(Output::ExitCode(0)) | None) => return,
             Ok(Some(Output::Failed(failed))) => Err(io::Error::other(failed.words)),
             Ok(Some(_)) => Err(io::Error::other("the archive was truncated")),
-            Err(failure) => Err(io::Error::other(failure.words)),
+            Err(failure) => Err(io::Error::other(failure.message)),
         };
     }
 }
@@ -95,14 +97,17 @@ pub(crate) async fn write(api: &Api, call: &mut Call, name: &str) -> Result<Repl
     match stream.next().await? {
         Some(Output::ExitCode(0)) => Ok(Reply::empty(StatusCode::OK)),
         Some(Output::Failed(failed)) => Err(Failure::invalid(failed.words)),
-        _ => Err(Failure::new(StatusCode::INTERNAL_SERVER_ERROR, "the stream to the container closed unexpectedly")),
+        _ => Err(Failure::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "the stream to the container closed unexpectedly",
+        )),
     }
 }
 
-async fn open(api: &Api, name: &str, copy: pb::CopyDoor) -> Result<Door, Failure> {
+async fn open(api: &Api, name: &str, copy: pb::CopyDoor) -> Result<TaskStream, Failure> {
     let mut client = api.client().await?;
-    let task = Containers::ask(&mut client).await?.find(name)?.state.task.clone();
-    Door::open(api, &mut client, task, Kind::Copy(copy), false).await
+    let task = Containers::fetch(&mut client).await?.find(name)?.state.task.clone();
+    TaskStream::open(api, &mut client, task, Kind::Copy(copy), false).await
 }
 
 fn missing(path: &str, name: &str, why: &str) -> Failure {

@@ -2,8 +2,8 @@
 
 use crate::Failure;
 use crate::address::{self, Address};
-use crate::shares::{Permit, Limiter, SocketLimits};
-use crate::upload::{self, Upload, BODY_TIMEOUT, BufferedBody};
+use crate::limits::{Limiter, Permit, SocketLimits};
+use crate::upload::{self, BODY_TIMEOUT, BufferedBody, Upload};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, Method};
@@ -77,7 +77,8 @@ impl Call {
     /// The whole body, if it has at most `max_bytes` bytes.
     pub(crate) async fn bytes(&mut self, max_bytes: usize) -> Result<Bytes, Failure> {
         let Some(body) = self.body.take() else { return Ok(Bytes::new()) };
-        let BufferedBody { bytes, permit } = upload::whole(body, max_bytes, BODY_TIMEOUT, &self.large_bodies).await?;
+        let BufferedBody { bytes, permit } =
+            upload::whole(body, max_bytes, BODY_TIMEOUT, &self.large_bodies).await?;
         self._permit = permit;
         Ok(bytes)
     }

@@ -114,7 +114,12 @@ async fn events(
 }
 
 /// Forwards events from the shared feed. A client that lags continues on its own stream from its current position.
-async fn share(mut listener: Listener, mut feed: broadcast::Receiver<Update>, client: Client, sender: Sender) {
+async fn share(
+    mut listener: Listener,
+    mut feed: broadcast::Receiver<Update>,
+    client: Client,
+    sender: Sender,
+) {
     let (mut last, mut last_ms) = (listener.after, now_ms());
     loop {
         let update = tokio::select! {
@@ -139,7 +144,7 @@ async fn share(mut listener: Listener, mut feed: broadcast::Receiver<Update>, cl
     listener.after = listener.after.max(last);
     match events(client, last_ms.saturating_sub(CLOCK_SKEW_MS), 0).await {
         Ok(events) => forward(listener, events, sender).await,
-        Err(failure) => abort_response(&failure.words, &sender).await,
+        Err(failure) => abort_response(&failure.message, &sender).await,
     }
 }
 

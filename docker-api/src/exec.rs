@@ -1,7 +1,7 @@
 //! Exec instances (`docker exec`) and attached clients (`docker attach`).
 
 use crate::containers::Containers;
-use crate::door::{Door, input};
+use crate::task_stream::{TaskStream, input};
 use crate::{Api, Call, Failure, Reply, pb};
 use http::StatusCode;
 use rswarm_formats::docker::field;
@@ -187,7 +187,7 @@ pub(crate) async fn start(api: &Api, call: &mut Call, id: &str) -> Result<Reply,
     let run = Run::new(api, id);
     door.detach = field(&body, "Detach") == true;
     let (detach, tty) = (door.detach, door.tty.is_some());
-    let opened = Door::open(api, &mut client, task, Kind::Exec(door), tty).await?;
+    let opened = TaskStream::open(api, &mut client, task, Kind::Exec(door), tty).await?;
     if detach {
         let failed = opened.failed().cloned();
         run.ended(failed.as_ref().map(|failed| failed.code));
@@ -200,7 +200,7 @@ pub(crate) async fn start(api: &Api, call: &mut Call, id: &str) -> Result<Reply,
 }
 
 /// Connects the client, and remembers the terminal's input for as long as the program runs.
-fn connect(call: &mut Call, run: Run, opened: Door) -> Result<Reply, Failure> {
+fn connect(call: &mut Call, run: Run, opened: TaskStream) -> Result<Reply, Failure> {
     run.execs.table().terminals.insert(run.id.clone(), opened.input());
     opened.connect(call, move |code| run.ended(code))
 }
@@ -239,7 +239,10 @@ pub(crate) async fn resize(api: &Api, call: &Call, id: &str) -> Result<Reply, Fa
     let size = pb::WindowSize { rows: side("h")?, columns: side("w")? };
     let terminal = api.execs.table().terminals.get(id).cloned();
     let terminal = terminal.ok_or_else(|| {
-        Failure::new(StatusCode::CONFLICT, format!("cannot resize {id}: no client is attached to its terminal"))
+        Failure::new(
+            StatusCode::CONFLICT,
+            format!("cannot resize {id}: no client is attached to its terminal"),
+        )
     })?;
     let _ = terminal.send(input(Input::Resize(size))).await;
     Ok(Reply::empty(StatusCode::OK))
@@ -253,7 +256,7 @@ pub(crate) async fn resize_container(api: &Api, call: &Call, name: &str) -> Resu
 pub(crate) async fn attach(api: &Api, call: &mut Call, name: &str) -> Result<Reply, Failure> {
     let container = running(api, name).await?;
     let door = Kind::Attach(pb::AttachDoor { stdin: call.flag("stdin"), size: None });
-    let opened = Door::open(api, &mut api.client().await?, container.task, door, false).await?;
+    let opened = TaskStream::open(api, &mut api.client().await?, container.task, door, false).await?;
     connect(call, Run::new(api, &container.id), opened)
 }
 
@@ -264,7 +267,7 @@ struct Running {
 }
 
 async fn running(api: &Api, name: &str) -> Result<Running, Failure> {
-    let containers = Containers::ask(&mut api.client().await?).await?;
+    let containers = Containers::fetch(&mut api.client().await?).await?;
     let container = containers.find(name)?;
     let (id, task) = (container.id.clone(), container.state.task.clone());
     match container.runs() {

@@ -1,7 +1,7 @@
 //! Error responses in Docker's form: a status and a message.
 
 use http::StatusCode;
-use rswarm_proto::errors;
+use rswarm_proto::errors::Reason;
 use tonic::Code;
 
 /// The reason why a request failed.
@@ -9,12 +9,12 @@ use tonic::Code;
 pub(crate) struct Failure {
     pub(crate) status: StatusCode,
     /// The message, for people; some clients look for parts of Docker's own.
-    pub(crate) words: String,
+    pub(crate) message: String,
 }
 
 impl Failure {
     pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Self {
-        Self { status, words: message.into() }
+        Self { status, message: message.into() }
     }
 
     /// The request is invalid regardless of the cluster's state.
@@ -30,8 +30,7 @@ impl Failure {
 
 impl From<rswarm_client::Error> for Failure {
     fn from(error: rswarm_client::Error) -> Self {
-        let elsewhere =
-            [errors::NO_CLUSTER, errors::IS_WORKER].iter().any(|begin| error.what.starts_with(begin));
+        let elsewhere = matches!(error.reason, Some(Reason::NoCluster | Reason::NotManager));
         let status = match error.code {
             Code::FailedPrecondition if elsewhere => StatusCode::SERVICE_UNAVAILABLE,
             Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
@@ -51,7 +50,7 @@ impl From<rswarm_client::Error> for Failure {
         } else {
             format!("{}{help}", error.what)
         };
-        Self { status, words: message }
+        Self { status, message }
     }
 }
 
@@ -61,8 +60,8 @@ impl From<tonic::Status> for Failure {
     }
 }
 
-impl From<rswarm_formats::note::Refused> for Failure {
-    fn from(refused: rswarm_formats::note::Refused) -> Self {
+impl From<rswarm_formats::note::Rejection> for Failure {
+    fn from(refused: rswarm_formats::note::Rejection) -> Self {
         Self::invalid(refused.to_string())
     }
 }

@@ -115,7 +115,7 @@ mod tests {
         assert!(new.labels("label", &[("a".to_owned(), "b".to_owned())].into()));
         assert!(!new.labels("label", &BTreeMap::new()) && new.passes("name", |_| false));
         assert_eq!(
-            read(r#"{"size":["1"]}"#).map_err(|failure| failure.words),
+            read(r#"{"size":["1"]}"#).map_err(|failure| failure.message),
             Err("invalid filter 'size'".into())
         );
         assert!(!new.is_empty() && read(r#"{"name":{}}"#).is_ok_and(|filters| filters.is_empty()));

@@ -12,7 +12,6 @@ mod connections;
 mod containers;
 mod contents;
 mod disk;
-mod door;
 mod drivers;
 mod event;
 mod event_feed;
@@ -24,7 +23,7 @@ mod filters;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod images;
-mod known_services;
+mod limits;
 mod logs;
 mod long_list;
 mod lookup;
@@ -37,12 +36,13 @@ mod nodes;
 mod registry_auth;
 mod reply;
 mod routes;
+mod service_cache;
 mod services;
-mod shares;
 mod socket;
 mod streams;
 mod swarm;
 mod system;
+mod task_stream;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -93,7 +93,7 @@ pub(crate) struct Api {
     execs: Arc<exec::Execs>,
     unchanged: unchanged::Unchanged,
     metrics: Metrics,
-    share: shares::SocketLimits,
+    share: limits::SocketLimits,
     events: event_feed::Feed,
 }
 
@@ -107,7 +107,7 @@ impl Api {
             own_task: None,
             execs: Arc::default(),
             unchanged: unchanged::Unchanged::default(),
-            share: shares::SocketLimits::of_machine(),
+            share: limits::SocketLimits::of_machine(),
             events: event_feed::Feed::default(),
         }
     }
@@ -129,7 +129,7 @@ impl Api {
             own_task: Some(task),
             execs: Arc::default(),
             unchanged: unchanged::Unchanged::default(),
-            share: shares::SocketLimits::of_container(),
+            share: limits::SocketLimits::of_container(),
             events: event_feed::Feed::default(),
         }
     }

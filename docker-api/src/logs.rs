@@ -54,7 +54,8 @@ pub(crate) async fn read(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
         attributes: task.containers.first().map(attributes).unwrap_or_default(),
         cache: BTreeMap::new(),
     });
-    let output = Output { stdout, stderr, with_times, is_terminal, log_details, partial_lines: BTreeMap::new() };
+    let output =
+        Output { stdout, stderr, with_times, is_terminal, log_details, partial_lines: BTreeMap::new() };
     tokio::spawn(output.copy(lines, sink));
     Ok(Reply::stream(streams::kind(is_terminal, call.version), pieces))
 }
@@ -149,7 +150,7 @@ impl Output {
         }
         line.extend_from_slice(text);
         line.push(b'\n');
-        streams::piece(self.is_terminal, is_stderr, &line)
+        streams::chunk(self.is_terminal, is_stderr, &line)
     }
 }
 
@@ -188,7 +189,14 @@ mod tests {
 
     fn output(is_terminal: bool) -> Output {
         let partial_lines = BTreeMap::new();
-        Output { stdout: true, stderr: false, with_times: true, is_terminal, log_details: None, partial_lines }
+        Output {
+            stdout: true,
+            stderr: false,
+            with_times: true,
+            is_terminal,
+            log_details: None,
+            partial_lines,
+        }
     }
 
     fn line(task: &str, text: &str, partial: bool) -> pb::LogLine {

@@ -22,7 +22,7 @@ impl Reply {
         if list.is_complete {
             return Self::written("application/json", list.chunk);
         }
-        Self::pieces("application/json", list)
+        Self::chunked("application/json", list)
     }
 }
 

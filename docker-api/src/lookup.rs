@@ -45,7 +45,7 @@ mod tests {
         let all = [("ab1", "web"), ("ab2", "ab"), ("ab", "db"), ("cd1", "twin"), ("cd2", "twin")];
         let found = |text: &str| {
             let found = find("node", text, &all, |(id, name)| (vec![(*id).into()], vec![(*name).into()]));
-            found.map(|(id, _)| *id).map_err(|failure| (failure.status.as_u16(), failure.words))
+            found.map(|(id, _)| *id).map_err(|failure| (failure.status.as_u16(), failure.message))
         };
         assert_eq!((found("ab"), found("web"), found("ab2")), (Ok("ab"), Ok("ab1"), Ok("ab2")));
         assert_eq!(found("twin"), Err((400, "node twin is ambiguous (2 matches found)".into())));

@@ -10,7 +10,7 @@ pub(crate) async fn scrape(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let (content_type, mut chunks) = api.metrics.scrape(accept, call.query("part")).await?;
     Ok(match chunks.len() {
         1 => Reply::written(content_type, chunks.remove(0)),
-        _ => Reply::pieces(content_type, chunks.into_iter().map(Bytes::from)),
+        _ => Reply::chunked(content_type, chunks.into_iter().map(Bytes::from)),
     })
 }
 

@@ -57,7 +57,7 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
         found => found?,
     };
     let mut view = render(&network);
-    view.set("Containers", Containers::ask(&mut client).await?.on_network(&network));
+    view.set("Containers", Containers::fetch(&mut client).await?.on_network(&network));
     if !is_verbose {
         return Ok(Reply::value(&view.into()));
     }

@@ -31,7 +31,7 @@ impl Reply {
     fn new(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Self {
         let body: Bytes = body.into();
         if body.len() > CHUNK_BYTES {
-            return Self::pieces(kind, cut(body)).status(status);
+            return Self::chunked(kind, cut(body)).status(status);
         }
         let mut response = Response::new(Full::new(body).map_err(|never| match never {}).boxed());
         *response.status_mut() = status;
@@ -64,7 +64,7 @@ impl Reply {
     }
 
     /// A long response. Each chunk is produced while the client reads the previous one.
-    pub(crate) fn pieces(kind: &'static str, pieces: impl Iterator<Item = Bytes> + Send + 'static) -> Self {
+    pub(crate) fn chunked(kind: &'static str, pieces: impl Iterator<Item = Bytes> + Send + 'static) -> Self {
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(send_chunks(pieces, WRITE_TIMEOUT, sender));
         Self::stream(kind, receiver)
@@ -94,7 +94,7 @@ impl Reply {
     }
 
     pub(crate) fn failed(failure: &Failure) -> Self {
-        Self::json(&json!({ "message": failure.words })).status(failure.status)
+        Self::json(&json!({ "message": failure.message })).status(failure.status)
     }
 
     /// Adds the headers common to all responses.

@@ -102,8 +102,5 @@ pub(crate) async fn answer(api: &Api, call: &mut Call) -> Result<Reply, Failure>
 
 fn unknown(call: &Call) -> Failure {
     let path = call.path.join("/");
-    Failure::new(
-        StatusCode::NOT_IMPLEMENTED,
-        format!("{} /{path} is not supported by rswarm", call.method),
-    )
+    Failure::new(StatusCode::NOT_IMPLEMENTED, format!("{} /{path} is not supported by rswarm", call.method))
 }

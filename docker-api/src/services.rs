@@ -1,6 +1,6 @@
 //! Services.
 
-use crate::known_services::ServiceCache;
+use crate::service_cache::ServiceCache;
 use crate::{AUTHOR, Api, Call, Failure, Filters, Reply, networks, pb, registry_auth, versions};
 use http::StatusCode;
 use http::header::USER_AGENT;

@@ -290,7 +290,7 @@ mod tests {
             let mut wanted = now.clone();
             wanted["Raft"] = json!({ "ElectionTick": 0, "HeartbeatTick": 0 });
             wanted[path[0]][path[1]] = value;
-            Changes::between(&now, &wanted).map_err(|failure| failure.words)
+            Changes::between(&now, &wanted).map_err(|failure| failure.message)
         };
         let limit = ["Orchestration", "TaskHistoryRetentionLimit"];
         let limited = |limit| Ok(Changes { task_history_limit: Some(limit), rotate_root: false });

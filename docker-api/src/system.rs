@@ -68,7 +68,7 @@ pub(crate) async fn version(api: &Api) -> Result<Reply, Failure> {
 pub(crate) async fn info(api: &Api) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
     let status = client.brief_status().await?;
-    let containers = Containers::ask(&mut client).await?.all;
+    let containers = Containers::fetch(&mut client).await?.all;
     let count = |state: State| containers.iter().filter(|one| one.state.state() == state).count();
     let images = client.local.list_images(pb::ListImagesRequest {}).await?.into_inner().images;
     let node = status.nodes.iter().find(|node| node.id == status.node_id);
@@ -169,7 +169,7 @@ pub(crate) async fn auth(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     };
     let checked = api.client().await?.local.login(request).await.map_err(Failure::from);
     checked.map_err(|failure| match failure.status {
-        StatusCode::BAD_REQUEST => Failure::new(StatusCode::UNAUTHORIZED, failure.words),
+        StatusCode::BAD_REQUEST => Failure::new(StatusCode::UNAUTHORIZED, failure.message),
         _ => failure,
     })?;
     Ok(Reply::json(&json!({ "Status": "Login Succeeded", "IdentityToken": "" })))

@@ -3,8 +3,8 @@
 use crate::{Api, Call, Failure, Filters, Reply, networks, pb};
 use http::StatusCode;
 use rswarm_client::{Client, lists, one};
-use rswarm_control::admission::{Refused, TaskSelection};
-use rswarm_control::model::{Network, Node, Observed, Service, Slot, Task};
+use rswarm_control::admission::{Rejection, TaskSelection};
+use rswarm_control::model::{Network, Node, Service, Slot, Task};
 use rswarm_control::{NetworkId, NodeId, ServiceId, State, convergence};
 use rswarm_formats::docker::task::{desired_state, task};
 use rswarm_formats::docker::task_list::TaskList;
@@ -39,7 +39,7 @@ struct Found {
 }
 
 impl Found {
-    fn in_state(state: &State, filters: &Filters) -> Result<Self, Refused> {
+    fn in_state(state: &State, filters: &Filters) -> Result<Self, Rejection> {
         let asked = TaskSelection::find(state, filters.values("service"), filters.values("node"), &[])?;
         Ok(Self {
             // Only the pointers are copied.
@@ -109,26 +109,16 @@ pub(crate) async fn find(client: &mut Client, name: &str) -> Result<Task, Failur
 
 /// Docker numbers the slots of a replicated job from 0, and its CLI waits until each of them has completed.
 fn as_in_docker(mut json: Value, task: &Task, owner: Option<&Service>) -> Value {
-    if let (Value::Struct(fields), true) = (&mut json, is_job(owner)) {
-        fields.set("DesiredState", desired_state_in_docker(task, owner));
+    if let (Value::Struct(fields), true) = (&mut json, owner.is_some_and(|it| it.spec.mode.is_job())) {
+        // The CLI follows the least advanced task of each slot in a run. One on a lost node would hide its replacement.
+        if task.is_live() && !task.is_wanted() {
+            fields.remove(&["JobIteration"]);
+        }
         if let Slot::Replica(slot) = task.slot {
             fields.set("Slot", slot.saturating_sub(1));
         }
     }
     json
-}
-
-/// Of the tasks in a job's slot, the docker CLI follows the one with the earliest desired state. That must be the
-/// completed one, and not its predecessor on a lost node.
-fn desired_state_in_docker(task: &Task, owner: Option<&Service>) -> &'static str {
-    match (desired_state(task), task.observed) {
-        ("shutdown", Observed::Completed) if is_job(owner) => "complete",
-        (state, _) => state,
-    }
-}
-
-fn is_job(service: Option<&Service>) -> bool {
-    service.is_some_and(|service| service.spec.mode.is_job())
 }
 
 /// `owner` is the task's service, and `home` its node, if they still exist.
@@ -142,7 +132,7 @@ fn passes(filters: &Filters, task: &Task, owner: Option<&Service>, home: Option<
     labels
         && (filters.values(UP_TO_DATE).is_empty()
             || owner.is_some_and(|service| is_up_to_date(service, task, home)))
-        && filters.passes("desired-state", |state| desired_state_in_docker(task, owner) == state)
+        && filters.passes("desired-state", |state| desired_state(task) == state)
         && filters.passes("id", |id| task.id.to_string().starts_with(id))
         && filters.passes("name", |name| task.name().starts_with(name))
         && filters.passes("runtime", |runtime| runtime == "container")
@@ -159,7 +149,7 @@ fn is_up_to_date(service: &Service, task: &Task, home: Option<&Node>) -> bool {
 mod tests {
     use super::*;
     use rswarm_control::model::{
-        Claims, ContainerSpec, Desired, Endpoint, Meta, ServiceSpec, TaskSpec, TaskStatus,
+        Claims, ContainerSpec, Desired, Endpoint, Meta, Observed, ServiceSpec, TaskSpec, TaskStatus,
     };
     use rswarm_control::{Snapshot, TaskId, Timestamp};
 
@@ -186,37 +176,8 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_task_in_the_state_looks_as_it_does_alone() {
-        let running = Arc::new(task(ContainerSpec::new("nginx"), Desired::Running));
-        let state = State::restore(Snapshot { tasks: vec![running.clone()], ..Default::default() });
-        let listed = |filters: &str| {
-            let filters = Filters::read(filters, &FILTERS).expect("a filter");
-            let found = Found::in_state(&state, &filters).expect("it names nothing");
-            Value::List(found.render(filters).collect()).to_json()
-        };
-        let alone = super::task(&running, None, &BTreeMap::new());
-        assert_eq!(listed(""), Value::List(vec![alone]).to_json());
-        assert_eq!(listed(r#"{"desired-state":["shutdown"]}"#), "[]");
-    }
-
-    #[test]
-    fn tasks_are_found_after_their_service() {
-        let mut container = ContainerSpec::new("nginx");
-        container.labels.insert("com.docker.stack.namespace".into(), "shop".into());
-        let left = task(container, Desired::Remove);
-        let passes =
-            |text: &str| passes(&Filters::read(text, &FILTERS).expect("a filter"), &left, None, None);
-        assert!(passes(r#"{"label":{"com.docker.stack.namespace=shop":true}}"#));
-        assert!(passes(r#"{"name":["shop_web.1"],"desired-state":["remove","running"]}"#));
-        assert!(!passes(r#"{"label":["com.docker.stack.namespace=other"]}"#));
-        assert!(!passes(r#"{"_up-to-date":{"true":true}}"#) && !passes(r#"{"desired-state":["running"]}"#));
-    }
-
-    #[test]
-    fn a_task_that_a_rollback_keeps_is_up_to_date() {
-        // The service was updated and rolled back, each with a new version, before the update reached the task.
-        let service = Service {
+    fn service() -> Service {
+        Service {
             id: ServiceId(2),
             meta: Meta::default(),
             spec: ServiceSpec::new("shop_web", 1, ContainerSpec::new("nginx:1")),
@@ -235,7 +196,51 @@ mod tests {
             pins_host_paths: false,
             pending: None,
             rollout: Default::default(),
+        }
+    }
+
+    #[test]
+    fn a_task_in_the_state_looks_as_it_does_alone() {
+        let running = Arc::new(task(ContainerSpec::new("nginx"), Desired::Running));
+        let state = State::restore(Snapshot { tasks: vec![running.clone()], ..Default::default() });
+        let listed = |filters: &str| {
+            let filters = Filters::read(filters, &FILTERS).expect("a filter");
+            let found = Found::in_state(&state, &filters).expect("it names nothing");
+            Value::List(found.render(filters).collect()).to_json()
         };
+        let alone = super::task(&running, None, &BTreeMap::new());
+        assert_eq!(listed(""), Value::List(vec![alone]).to_json());
+        assert_eq!(listed(r#"{"desired-state":["shutdown"]}"#), "[]");
+    }
+
+    #[test]
+    fn a_task_that_was_left_on_a_lost_node_is_not_part_of_a_jobs_run() {
+        let mut job = service();
+        job.spec.mode = rswarm_control::model::Mode::GlobalJob { deadline: std::time::Duration::ZERO };
+        for (desired, is_part) in [(Desired::Running, true), (Desired::Shutdown, false)] {
+            let task = task(ContainerSpec::new("nginx"), desired);
+            let json = as_in_docker(super::task(&task, Some(&job), &BTreeMap::new()), &task, Some(&job));
+            assert_eq!(json.to_json().contains("JobIteration"), is_part);
+        }
+    }
+
+    #[test]
+    fn tasks_are_found_after_their_service() {
+        let mut container = ContainerSpec::new("nginx");
+        container.labels.insert("com.docker.stack.namespace".into(), "shop".into());
+        let left = task(container, Desired::Remove);
+        let passes =
+            |text: &str| passes(&Filters::read(text, &FILTERS).expect("a filter"), &left, None, None);
+        assert!(passes(r#"{"label":{"com.docker.stack.namespace=shop":true}}"#));
+        assert!(passes(r#"{"name":["shop_web.1"],"desired-state":["remove","running"]}"#));
+        assert!(!passes(r#"{"label":["com.docker.stack.namespace=other"]}"#));
+        assert!(!passes(r#"{"_up-to-date":{"true":true}}"#) && !passes(r#"{"desired-state":["running"]}"#));
+    }
+
+    #[test]
+    fn a_task_that_a_rollback_keeps_is_up_to_date() {
+        // The service was updated and rolled back, each with a new version, before the update reached the task.
+        let service = service();
         let filters = Filters::read(r#"{"_up-to-date":{"true":true}}"#, &FILTERS).expect("a filter");
         for (image, desired, counts) in [
             ("nginx:1", Desired::Running, true),

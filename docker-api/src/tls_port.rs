@@ -60,8 +60,9 @@ impl TlsFiles {
             let added = authorities.add(certificate);
             added.with_context(|| format!("{} is not a valid CA certificate", self.ca.display()))?;
         }
-        let key = PrivateKeyDer::from_pem_slice(&read(&self.key)?)
-            .map_err(|error| anyhow::anyhow!("{} contains no PEM private key: {error}", self.key.display()))?;
+        let key = PrivateKeyDer::from_pem_slice(&read(&self.key)?).map_err(|error| {
+            anyhow::anyhow!("{} contains no PEM private key: {error}", self.key.display())
+        })?;
         let provider = Arc::new(ring::default_provider());
         let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(authorities), provider.clone());
         let clients = clients.build().context("cannot set up client certificate verification")?;
@@ -167,7 +168,9 @@ impl TlsPort {
             match loaded {
                 Ok(config) => self.config = config,
                 Err(error) => {
-                    tracing::warn!("cannot reload the Docker API certificates; keeping the previous ones: {error:#}");
+                    tracing::warn!(
+                        "cannot reload the Docker API certificates; keeping the previous ones: {error:#}"
+                    );
                 }
             }
         }

@@ -2,7 +2,7 @@
 //! container.
 
 use crate::Failure;
-use crate::shares::{Permit, Limiter};
+use crate::limits::{Limiter, Permit};
 use bytes::{Bytes, BytesMut};
 use http::StatusCode;
 use http_body_util::BodyExt;
@@ -87,8 +87,8 @@ fn late(what: &str, time_limit: Duration) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::SocketLimits;
     use crate::reply::{Body, Reply};
-    use crate::shares::SocketLimits;
     use hyper::server::conn::http1;
     use hyper::service::service_fn;
     use hyper_util::rt::TokioIo;
@@ -119,7 +119,7 @@ mod tests {
     /// The status for a client that sends this, and then waits.
     async fn status(path: &str, rest: &str) -> String {
         let (mut client, server) = UnixStream::pair().expect("a pair of sockets");
-        let served = http1::Builder::new().serve_connection(TokioIo::new(server), service_fn(response));
+        let served = http1::Builder::new().serve_connection(TokioIo::new(server), service_fn(answer));
         let served = tokio::spawn(served);
         let request = format!("POST /{path} HTTP/1.1\r\nhost: docker\r\n{rest}");
         client.write_all(request.as_bytes()).await.expect("the server reads it");

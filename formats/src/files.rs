@@ -1,7 +1,7 @@
 //! Whole files that declare a set of objects. Each format has a function from [`Files`] to [`Declared`].
 
 use crate::draft::{ContentDraft, ServiceDraft};
-use crate::note::Place;
+use crate::note::FieldPath;
 use rswarm_control::admission::NetworkSpec;
 use rswarm_control::model::Mount;
 use std::collections::{BTreeMap, BTreeSet};
@@ -101,13 +101,13 @@ pub struct Declared {
     /// The relative paths in bind mounts, as `./data`.
     pub paths: BTreeMap<String, MountedPath>,
     /// The outcome for each part of the files.
-    pub remarks: Vec<Remark>,
+    pub diagnostics: Vec<Diagnostic>,
 }
 
 impl Declared {
     /// Whether everything that the files ask for is in the objects.
     pub fn is_whole(&self) -> bool {
-        self.remarks.iter().all(|remark| remark.outcome != Outcome::Refused)
+        self.diagnostics.iter().all(|remark| remark.outcome != Outcome::Rejected)
     }
 
     /// Leaves only the `named` services, with their dependencies if `has_dependencies`, and the objects that they use.
@@ -138,13 +138,13 @@ impl Declared {
 
 /// The outcome for a part of a file, with its reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Remark {
+pub struct Diagnostic {
     /// The file's name.
     pub file: String,
     /// The line, from 1.
     pub line: usize,
     /// The place in the file's structure.
-    pub place: Place,
+    pub place: FieldPath,
     /// The outcome.
     pub outcome: Outcome,
     /// The object, or the reason.
@@ -159,10 +159,10 @@ pub enum Outcome {
     /// It has no effect, and does no harm.
     Noted,
     /// It asks for something that cannot be done, so the object is missing.
-    Refused,
+    Rejected,
 }
 
-impl fmt::Display for Remark {
+impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}: ", self.file, self.line)?;
         if !self.place.0.is_empty() {

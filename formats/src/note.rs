@@ -4,7 +4,7 @@ use std::fmt;
 
 /// The place of a value in an object of objects and lists: `TaskTemplate.Networks[1].Target`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place(pub Vec<Step>);
+pub struct FieldPath(pub Vec<Step>);
 
 /// One step to a place.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,7 +15,7 @@ pub enum Step {
     Item(usize),
 }
 
-impl Place {
+impl FieldPath {
     /// The place of a key in the object here.
     #[must_use]
     pub fn key(&self, key: &str) -> Self {
@@ -29,7 +29,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for FieldPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, step) in self.0.iter().enumerate() {
             match step {
@@ -46,7 +46,7 @@ impl fmt::Display for Place {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
     /// The place.
-    pub place: Place,
+    pub place: FieldPath,
     /// The remark, for the user.
     pub text: String,
 }
@@ -62,9 +62,9 @@ impl fmt::Display for Note {
 
 /// The error for something that cannot be translated: all reasons, each with its place. There is at least one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused(pub Vec<Note>);
+pub struct Rejection(pub Vec<Note>);
 
-impl fmt::Display for Refused {
+impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, note) in self.0.iter().enumerate() {
             write!(f, "{}{note}", if index == 0 { "" } else { "; " })?;
@@ -73,4 +73,4 @@ impl fmt::Display for Refused {
     }
 }
 
-impl std::error::Error for Refused {}
+impl std::error::Error for Rejection {}

@@ -30,7 +30,7 @@ const OUTAGE_GAP: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub struct Daemon {
     socket: PathBuf,
-    stock: Arc<SocketPool>,
+    socket_pool: Arc<SocketPool>,
     outage: Arc<Outage>,
     active_tasks: ActiveTasks,
     /// How long a request that gets no socket from the pool waits for the daemon before it fails.
@@ -120,7 +120,7 @@ impl Connector {
         match self {
             Self::Daemon(daemon) => {
                 daemon.active_tasks.track(table);
-                daemon.stock.track(table)
+                daemon.socket_pool.track(table)
             }
             Self::Direct => BTreeSet::new(),
         }
@@ -129,7 +129,7 @@ impl Connector {
     /// Requests sockets from the daemon whenever the pool is not full. Never returns.
     pub(crate) async fn supply(&self) {
         match self {
-            Self::Daemon(daemon) => daemon.stock.fill(&daemon.socket).await,
+            Self::Daemon(daemon) => daemon.socket_pool.fill(&daemon.socket).await,
             Self::Direct => std::future::pending().await,
         }
     }
@@ -140,7 +140,7 @@ impl Daemon {
     pub fn at(socket: impl Into<PathBuf>) -> Self {
         Self {
             socket: socket.into(),
-            stock: Arc::default(),
+            socket_pool: Arc::default(),
             outage: Arc::default(),
             active_tasks: ActiveTasks::default(),
             restart_timeout: DAEMON_RESTART_TIMEOUT,
@@ -156,7 +156,7 @@ impl Daemon {
                 Err(error) => error,
             };
             tracing::debug!(%error, "the daemon is unavailable");
-            if let Ok(socket) = self.stock.take(call.task.network) {
+            if let Ok(socket) = self.socket_pool.take(call.task.network) {
                 let address = SocketAddrV4::new(call.task.address, call.port).into();
                 let socket = timeout(time_limit, socket.connect(address)).await??;
                 return UpstreamStream::of(socket, |socket| self.active_tasks.stream(socket, call.task));
@@ -220,11 +220,11 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let daemon =
             Daemon { restart_timeout: Duration::ZERO, ..Daemon::at(directory.path().join("tasks.sock")) };
-        daemon.stock.track(&Table { services: vec![service], ..Table::default() });
+        daemon.socket_pool.track(&Table { services: vec![service], ..Table::default() });
         let call = Call { task, port };
         assert!(daemon.connect(call, DAEMON_RESTART_TIMEOUT).await.is_err(), "there is no socket yet");
         let made = socket(AddressFamily::INET, SocketType::STREAM, None).expect("a socket");
-        daemon.stock.put(7, Ipv4Addr::LOCALHOST, vec![made]);
+        daemon.socket_pool.put(7, Ipv4Addr::LOCALHOST, vec![made]);
         assert!(daemon.connect(call, DAEMON_RESTART_TIMEOUT).await.is_ok());
         listener.accept().await.expect("it is connected");
         assert!(daemon.connect(call, DAEMON_RESTART_TIMEOUT).await.is_err(), "each is used once");

@@ -30,7 +30,7 @@ pub struct Gateway {
     pub(crate) ways: Connector,
     /// The permits for client connections.
     pub(crate) permits: Arc<Semaphore>,
-    pub(crate) guests: ConnectionLimiter,
+    pub(crate) limiter: ConnectionLimiter,
     pub(crate) encoders: Encoders,
     view: ArcSwap<View>,
     random: RandomState,
@@ -60,7 +60,7 @@ impl Gateway {
             timeouts,
             ways: connector,
             permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
-            guests: ConnectionLimiter::default(),
+            limiter: ConnectionLimiter::default(),
             encoders: Encoders::default(),
             view: ArcSwap::default(),
             random: RandomState::new(),

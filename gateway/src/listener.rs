@@ -84,7 +84,7 @@ impl Gateway {
                 }
             };
             let is_trusted = self.view().settings.trusts(address.ip());
-            let Some(permit) = self.guests.try_acquire(address.ip(), is_trusted, global_permit) else {
+            let Some(permit) = self.limiter.try_acquire(address.ip(), is_trusted, global_permit) else {
                 tracing::debug!(client = %address, "client exceeded its connection limit");
                 continue;
             };

@@ -141,7 +141,7 @@ impl Line {
         }
         self.status = response.status().as_u16();
         self.latency_us = started.elapsed().as_micros();
-        response.map(|body| LoggedBody { body, line: self, started: started, log })
+        response.map(|body| LoggedBody { body, line: self, started, log })
     }
 }
 

@@ -139,18 +139,18 @@ mod tests {
 
     #[test]
     fn sockets_are_kept_as_long_as_the_gateway_has_their_address() {
-        let stock = SocketPool::default();
-        assert!(stock.track(&table(None)).is_empty());
-        assert!(stock.missing().is_empty(), "its connections pass through the daemon");
+        let socket_pool = SocketPool::default();
+        assert!(socket_pool.track(&table(None)).is_empty());
+        assert!(socket_pool.missing().is_empty(), "its connections pass through the daemon");
         let own = [10, 0, 0, 9];
-        assert!(stock.track(&table(Some(own))).is_empty());
-        assert_eq!(stock.missing(), [(7, own.into(), SOCKETS_PER_NETWORK)]);
-        stock.put(7, own.into(), vec![socket()]);
-        stock.put(7, [10, 0, 0, 8].into(), vec![socket()]);
-        assert!(stock.track(&table(Some(own))).is_empty());
-        assert_eq!(stock.missing(), [(7, own.into(), SOCKETS_PER_NETWORK - 1)], "one came too late");
-        assert_eq!(stock.track(&table(Some([10, 0, 0, 8]))), [7].into());
-        assert_eq!(stock.missing(), [(7, [10, 0, 0, 8].into(), SOCKETS_PER_NETWORK)]);
-        assert!(stock.take(7).is_err() && stock.take(8).is_err());
+        assert!(socket_pool.track(&table(Some(own))).is_empty());
+        assert_eq!(socket_pool.missing(), [(7, own.into(), SOCKETS_PER_NETWORK)]);
+        socket_pool.put(7, own.into(), vec![socket()]);
+        socket_pool.put(7, [10, 0, 0, 8].into(), vec![socket()]);
+        assert!(socket_pool.track(&table(Some(own))).is_empty());
+        assert_eq!(socket_pool.missing(), [(7, own.into(), SOCKETS_PER_NETWORK - 1)], "one came too late");
+        assert_eq!(socket_pool.track(&table(Some([10, 0, 0, 8]))), [7].into());
+        assert_eq!(socket_pool.missing(), [(7, [10, 0, 0, 8].into(), SOCKETS_PER_NETWORK)]);
+        assert!(socket_pool.take(7).is_err() && socket_pool.take(8).is_err());
     }
 }

@@ -82,7 +82,7 @@ impl ConnectionPool {
         if let Sender::Http2(shared) = &open.sender {
             self.put(upstream, PooledConnection { sender: Sender::Http2(shared.clone()), until: open.until });
         }
-        Ok(Connection { upstream: upstream, open, idle: self.clone() })
+        Ok(Connection { upstream, open, idle: self.clone() })
     }
 
     fn take(&self, upstream: UpstreamTarget, age_max: Duration) -> Option<PooledConnection> {

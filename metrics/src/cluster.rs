@@ -127,7 +127,12 @@ impl Cluster {
             *states.entry(observed_word(task.observed())).or_default() += 1;
         }
         let states = states.into_iter().map(|(state, count)| (Labels::one("state", state), f64::from(count)));
-        text.add(Kind::Untyped, "swarm_manager_tasks_total", "Tasks by state, including stopped ones.", states);
+        text.add(
+            Kind::Untyped,
+            "swarm_manager_tasks_total",
+            "Tasks by state, including stopped ones.",
+            states,
+        );
     }
 
     fn add_nodes(&self, text: &mut Text) {

@@ -28,9 +28,7 @@ type Metric = (Kind, &'static str, &'static str, fn(&pb::TaskUsage) -> f64);
 /// The metrics of each container, and of the whole machine, whose `id` is `/`.
 const METRICS: [Metric; 17] = [
     (Counter, "container_cpu_usage_seconds_total", "CPU time consumed.", |of| seconds(of.cpu_ns)),
-    (Counter, "container_cpu_user_seconds_total", "User CPU time consumed.", |of| {
-        seconds(of.user_cpu_ns)
-    }),
+    (Counter, "container_cpu_user_seconds_total", "User CPU time consumed.", |of| seconds(of.user_cpu_ns)),
     (Counter, "container_cpu_system_seconds_total", "System CPU time consumed.", |of| {
         seconds(of.system_cpu_ns)
     }),
@@ -43,9 +41,7 @@ const METRICS: [Metric; 17] = [
     (Gauge, "container_memory_working_set_bytes", "Memory that cannot be reclaimed at once.", |of| {
         of.memory_bytes as f64
     }),
-    (Gauge, "container_memory_rss", "Anonymous memory in bytes.", |of| {
-        of.anonymous_bytes as f64
-    }),
+    (Gauge, "container_memory_rss", "Anonymous memory in bytes.", |of| of.anonymous_bytes as f64),
     (Gauge, "container_memory_cache", "Bytes of the page cache.", |of| of.cache_bytes as f64),
     (Gauge, "container_memory_swap", "Swap usage in bytes.", |of| of.swap_bytes as f64),
     (Counter, "container_oom_events_total", "Processes killed by the OOM killer.", |of| of.oom_kills as f64),
@@ -123,12 +119,7 @@ pub(super) fn add(text: &mut Text, containers: &Containers, machine: &Machine, n
         "CPU quota per period in microseconds; 0 for no limit.",
         each(|container| (container.limits().nano_cpus / (1_000_000_000 / PERIOD_US)) as f64),
     );
-    text.add(
-        Gauge,
-        "container_spec_cpu_period",
-        "CFS period in microseconds.",
-        each(|_| PERIOD_US as f64),
-    );
+    text.add(Gauge, "container_spec_cpu_period", "CFS period in microseconds.", each(|_| PERIOD_US as f64));
     let seen = running.iter().map(|(labels, ..)| (labels, (now_ms / 1000) as f64));
     text.add(Gauge, "container_last_seen", "Time of this measurement since the Unix epoch.", seen);
     let processes = running.iter().map(|(labels, container, usage)| {

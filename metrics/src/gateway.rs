@@ -18,12 +18,7 @@ pub(super) fn add(text: &mut Text, http: &pb::HttpCounts) {
     text.add(Kind::Counter, "rswarm_http_requests_total", help, requests);
     let aborted = http.counts.iter().filter(|count| count.aborted > 0);
     let aborted = aborted.map(|count| (Labels::one("service", &count.service), count.aborted as f64));
-    text.add(
-        Kind::Counter,
-        "rswarm_http_aborted_requests_total",
-        "Requests aborted by the client.",
-        aborted,
-    );
+    text.add(Kind::Counter, "rswarm_http_aborted_requests_total", "Requests aborted by the client.", aborted);
     let latencies = http.counts.iter().map(|count| {
         let bounds = http.latencies_ms.iter().map(|bound| f64::from(*bound) / 1e3);
         Series {

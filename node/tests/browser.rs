@@ -167,7 +167,7 @@ fn all_screens_are_used_by_tab_and_enter_alone_and_name_their_controls() {
 
     page.enter("Logs", "Logs");
     page.enter("api", "Logs of api");
-    page.press("Skip to the content");
+    page.press("Skip to content");
     page.until("document.activeElement.id === 'main' && location.hash.startsWith('#/logs/')");
     page.save("logs", "document.querySelectorAll('.lines li').length > 25");
     page.enter("Events", "Events");
@@ -175,10 +175,10 @@ fn all_screens_are_used_by_tab_and_enter_alone_and_name_their_controls() {
     page.enter("Deploy", "Deploy");
     page.write("name", "shop");
     page.write("text", "services:\n  web:\n    image: rswarm/demo\n    deploy:\n      replicas: 3\n");
-    page.press("Show the plan");
-    page.until("document.querySelector('main').innerText.includes('Apply this plan')");
+    page.press("Show plan");
+    page.until("document.querySelector('main').innerText.includes('Apply plan')");
     page.save("deploy", "true");
-    page.enter("Now", NOW);
+    page.enter("Overview", NOW);
     page.browser.evaluate("scrollTo(0, 9999)").expect("it scrolls");
     page.enter("web", "web");
     page.until("scrollY === 0");
@@ -218,7 +218,7 @@ fn a_search_finds_lines_that_the_page_does_not_keep() {
     // The browser has a cookie by now.
     page.browser.open(&format!("{server}/?again#/logs/web")).expect("the page answers");
     page.shows("Logs of web");
-    page.says("50,000 lines; 150,000 earlier ones are not shown");
+    page.says("50,000 lines; 150,000 earlier lines are not shown");
     page.write("search", "/line 7$/");
     page.says("0 of 50,000 lines");
     page.browser.press(Key::Enter).expect("a key");

@@ -51,7 +51,7 @@ fn without_a_daemon_the_cure_is_named() {
     drop(std::os::unix::net::UnixListener::bind(&socket).expect("a socket"));
     let output = rswarm(&socket, &["status"]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("no rswarm daemon answers"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("no rswarm daemon is listening"));
 }
 
 #[test]
@@ -81,7 +81,10 @@ fn a_malformed_token_starts_no_daemon() {
     let socket = dir.path().join("none.sock");
     let output = rswarm(&socket, &["join", "--token", "RSWTKN-1-cut", "10.0.0.1:2377"]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("not a whole join token"), "{output:?}");
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("invalid or incomplete join token"),
+        "{output:?}"
+    );
     assert_eq!(std::fs::read_dir(dir.path()).expect("a directory").count(), 0);
 }
 
@@ -317,7 +320,7 @@ fn networks_are_added_and_removed_by_name() {
     );
     let output = rswarm(fake.socket(), &["service", "update", "-d", "--network-rm", "backend", "web"]);
     assert!(
-        String::from_utf8_lossy(&output.stderr).contains("it would join no network at all"),
+        String::from_utf8_lossy(&output.stderr).contains("must be attached to at least one network"),
         "{output:?}"
     );
 }
@@ -401,7 +404,7 @@ fn a_rotation_shows_its_progress_and_prints_the_next_root() {
     let output = rswarm(fake.socket(), &["ca", "--rotate"]);
     let told = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && output.stdout == b"d2\n", "{output:?}");
-    assert!(told.contains("trust it: 3 of 5 nodes") && told.contains("trusted no more"), "{told}");
+    assert!(told.contains("trusted by: 3 of 5 nodes") && told.contains("no longer trusted"), "{told}");
     prints(&fake, &["ca", "--rotate", "--detach"], "d2\n");
 }
 

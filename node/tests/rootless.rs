@@ -161,7 +161,7 @@ fn an_ordinary_user_has_a_lab_that_answers_on_this_machine() -> Result<()> {
     }
     let user = User::new()?;
     let told = user.ok(&["lab", "up", "--demo", "--nodes", "2", "--managers", "1", "--name", "mine"])?;
-    ensure!(told.contains("Without root, this is missing here:"), "{told}");
+    ensure!(told.contains("Limitations of a rootless lab:"), "{told}");
     let url = told.split_whitespace().find(|word| word.starts_with("http://127.0.0.1:"));
     let url = url.with_context(|| format!("no address was named: {told}"))?;
     let answer = get(url)?;

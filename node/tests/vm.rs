@@ -135,7 +135,7 @@ fn words(error: anyhow::Error) -> String {
 fn demo() -> Result<(), String> {
     let machine = machine(&["/bin/rswarm", "lab", "up", "--nodes", "1", "--demo"])?;
     let ran = machine.run(PATIENCE, |line| println!("  {line}")).map_err(words)?;
-    if ran.code == 0 && ran.console.contains("answers at http://") {
+    if ran.code == 0 && ran.console.contains("serving at http://") {
         return Ok(());
     }
     Err(format!("`rswarm lab up` ended with {}", ran.code))

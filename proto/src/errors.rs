@@ -1,12 +1,51 @@
-//! Errors as text.
+//! Reason codes and messages of errors.
 
-/// The prefix of the error for a cluster request on a node that is not in a cluster.
-pub const NO_CLUSTER: &str = "this node is not part of a cluster";
-/// The prefix of the error for a manager-only request on a worker.
-pub const IS_WORKER: &str = "this node is a worker";
+use tonic::Status;
+use tonic::metadata::MetadataValue;
+
+/// The trailer with the reason code of a gRPC error.
+const REASON: &str = "rswarm-reason";
+
+/// Why a request failed, where a client must know more than the gRPC code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reason {
+    /// The request is for a cluster, and the node is not in one.
+    NoCluster,
+    /// The request is for a manager, and the node is a worker.
+    NotManager,
+}
+
+impl Reason {
+    /// The error for this reason. `details` continues its message.
+    pub fn status(self, details: &str) -> Status {
+        let (code, prefix) = self.wire_form();
+        let mut status = Status::failed_precondition(format!("{prefix}{details}"));
+        status.metadata_mut().insert(REASON, MetadataValue::from_static(code));
+        status
+    }
+
+    /// The reason of an error, if it has one that this version knows.
+    pub fn of(status: &Status) -> Option<Self> {
+        [Self::NoCluster, Self::NotManager].into_iter().find(|reason| {
+            let (code, prefix) = reason.wire_form();
+            status
+                .metadata()
+                .get(REASON)
+                .map_or_else(|| status.message().starts_with(prefix), |sent| sent == code)
+        })
+    }
+
+    /// The code and the message's prefix. Versions up to level 6 send and recognize only the prefix, so it cannot change.
+    fn wire_form(self) -> (&'static str, &'static str) {
+        match self {
+            Self::NoCluster => ("no-cluster", "this node is not part of a cluster"),
+            Self::NotManager => ("not-manager", "this node is a worker"),
+        }
+    }
+}
 
 /// An error with its causes on one line. A cause that its predecessor's text already contains is left out.
-pub fn words(error: &anyhow::Error) -> String {
+pub fn message(error: &anyhow::Error) -> String {
     let mut chain: Vec<String> = Vec::new();
     for cause in error.chain().map(ToString::to_string) {
         if !chain.last().is_some_and(|last| last.ends_with(&cause)) {
@@ -14,4 +53,19 @@ pub fn words(error: &anyhow::Error) -> String {
         }
     }
     chain.join(": ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_code_decides_and_the_message_counts_only_for_earlier_versions() {
+        let metadata = Reason::NotManager.status("").metadata().clone();
+        let reworded = Status::with_metadata(tonic::Code::FailedPrecondition, "not a manager", metadata);
+        assert_eq!(Reason::of(&reworded), Some(Reason::NotManager));
+        let earlier = Status::failed_precondition("this node is not part of a cluster: make one");
+        assert_eq!(Reason::of(&earlier), Some(Reason::NoCluster));
+        assert_eq!(Reason::of(&Status::failed_precondition("the volume is in use")), None);
+    }
 }

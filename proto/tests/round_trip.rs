@@ -279,18 +279,18 @@ fn an_error_names_the_path_to_the_wrong_field() {
     );
     assert_eq!(
         case(|wire| task(wire).restart = Some(pb::RestartPolicy { condition: 77, ..Default::default() })),
-        "task.restart.condition: has the unknown choice 77; is the sender of a newer version?"
+        "task.restart.condition: has the unknown value 77; the sender may be running a newer version"
     );
     assert_eq!(
         case(|wire| task(wire).networks = vec!["backend".into()]),
-        "task.networks[0]: an id is 13 characters of 0-9 and a-z"
+        "task.networks[0]: an id must be 13 characters of 0-9 and a-z"
     );
     assert_eq!(
         case(|wire| {
             let port = pb::PortSpec { target: 70_000, protocol: 1, mode: 1, ..Default::default() };
             wire.endpoint = Some(pb::EndpointSpec { mode: 1, ports: vec![port], ..Default::default() });
         }),
-        "endpoint.ports[0].target: is 70000, but can be 65535 at most"
+        "endpoint.ports[0].target: is 70000, but the maximum is 65535"
     );
     assert_eq!(case(|wire| wire.mode = Some(pb::Mode { kind: None })), "mode.kind: is missing");
     assert_eq!(
@@ -313,7 +313,7 @@ fn an_error_names_the_path_to_the_wrong_field() {
             let bounds = Some(pb::Bounds { io_weight: 1001, ..Default::default() });
             task(wire).resources = Some(pb::TaskResources { bounds, ..Default::default() });
         }),
-        "task.resources.bounds.io_weight: is 1001, but can be 1000 at most"
+        "task.resources.bounds.io_weight: is 1001, but the maximum is 1000"
     );
 }
 

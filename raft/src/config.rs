@@ -7,7 +7,7 @@ use openraft::SnapshotPolicy;
 
 use crate::disk::Gauge;
 use crate::storage::medium::Media;
-use crate::{ClusterTag, Incarnation, OpenError, RaftId};
+use crate::{ClusterEpoch, ClusterTag, OpenError, RaftId};
 
 /// The settings of a log. [`Config::new`] has the defaults; timings must be the same on all managers.
 #[derive(Clone, Debug)]
@@ -20,8 +20,8 @@ pub struct Config {
     /// The cluster of this manager.
     pub cluster: ClusterTag,
     /// The latest known cluster epoch. A log of an earlier one is rejected; a log of a later one
-    /// is accepted. Default [`Incarnation::FIRST`].
-    pub incarnation: Incarnation,
+    /// is accepted. Default [`ClusterEpoch::FIRST`].
+    pub incarnation: ClusterEpoch,
     /// Interval of a leader's heartbeats. Default 100 ms.
     pub heartbeat: Duration,
     /// Minimum time that a follower waits after its leader's lease has ended before it stands for election.
@@ -69,7 +69,7 @@ impl Config {
             dir: dir.into(),
             id,
             cluster,
-            incarnation: Incarnation::FIRST,
+            incarnation: ClusterEpoch::FIRST,
             heartbeat: Duration::from_millis(100),
             election_min: Duration::from_millis(200),
             election_max: Duration::from_millis(400),

@@ -54,10 +54,10 @@ impl Core {
         let mut status = self.status.borrow().clone();
         match status.role {
             Role::Leader if status.voters.len() == 1 => {
-                status.quorum_heard_at = Some(std::time::Instant::now())
+                status.quorum_seen_at = Some(std::time::Instant::now())
             }
             Role::Leader => {}
-            _ => status.quorum_heard_at = self.context.heard.at(),
+            _ => status.quorum_seen_at = self.context.heard.at(),
         }
         status
     }

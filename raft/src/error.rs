@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::{ClusterTag, Full, Incarnation, Member, RaftId};
+use crate::{ClusterEpoch, ClusterTag, Full, Member, RaftId};
 
 /// Why a log could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +25,7 @@ pub enum OpenError {
          {known}",
         dir.display()
     )]
-    Outdated { dir: PathBuf, found: Incarnation, known: Incarnation },
+    Outdated { dir: PathBuf, found: ClusterEpoch, known: ClusterEpoch },
     #[error("{} contains no cluster state", dir.display())]
     Empty { dir: PathBuf },
     #[error("{} is locked; unlock it first", file.display())]

@@ -12,7 +12,7 @@ use crate::storage::snapshot::Snapshots;
 use crate::storage::wal::{Done, Op};
 use crate::storage::{Dir, Identity};
 use crate::types::{Entry, LogId, Membership, Payload, Vote};
-use crate::{Config, Incarnation, Member, OpenError};
+use crate::{ClusterEpoch, Config, Member, OpenError};
 
 /// Makes the manager whose log is in [`Config::dir`], which must be closed, the only member of the cluster's
 /// next epoch, and returns that. All entries in its log are kept, including those of which it does not
@@ -24,7 +24,7 @@ use crate::{Config, Incarnation, Member, OpenError};
 ///
 /// # Errors
 /// See [`OpenError`]; [`OpenError::Empty`] if this manager never had the cluster's state.
-pub fn force_new_cluster(config: &Config, me: &Member, tail: u32) -> Result<Incarnation, OpenError> {
+pub fn force_new_cluster(config: &Config, me: &Member, tail: u32) -> Result<ClusterEpoch, OpenError> {
     let start = |reason: String| OpenError::Start { dir: config.dir.clone(), reason };
     let identity = Identity { cluster: config.cluster, id: config.id };
     let dir = Arc::new(Dir::open(&config.dir, identity)?);

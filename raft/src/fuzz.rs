@@ -13,7 +13,7 @@ use crate::storage::wal;
 use crate::storage::{Dir, Identity};
 use crate::types::SnapshotMeta;
 use crate::wire::{self, ClusterIdentity, Envelope};
-use crate::{ClusterTag, Incarnation, RaftId};
+use crate::{ClusterEpoch, ClusterTag, RaftId};
 
 /// A frame from another manager, with the cluster and epoch that it names.
 pub fn frame(bytes: &[u8]) {
@@ -21,7 +21,7 @@ pub fn frame(bytes: &[u8]) {
     let Ok(envelope) = Envelope::decode(frame.clone()) else { return };
     let identity = ClusterIdentity {
         cluster: ClusterTag(envelope.cluster),
-        incarnation: Incarnation(envelope.incarnation.max(Incarnation::FIRST.0)),
+        incarnation: ClusterEpoch(envelope.incarnation.max(ClusterEpoch::FIRST.0)),
     };
     let me = RaftId(envelope.to);
     let Ok((from, body)) = wire::open(identity, me, frame) else { return };

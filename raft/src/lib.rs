@@ -77,9 +77,9 @@ impl fmt::Display for ClusterTag {
 /// earlier ones. The upper half is a counter, the lower half is random, because two managers may be forced
 /// independently of each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Incarnation(pub u64);
+pub struct ClusterEpoch(pub u64);
 
-impl Incarnation {
+impl ClusterEpoch {
     /// The epoch of a cluster that was never force-created.
     pub const FIRST: Self = Self(1);
 
@@ -110,13 +110,13 @@ impl Incarnation {
     }
 }
 
-impl Default for Incarnation {
+impl Default for ClusterEpoch {
     fn default() -> Self {
         Self::FIRST
     }
 }
 
-impl fmt::Display for Incarnation {
+impl fmt::Display for ClusterEpoch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.number().fmt(f)
     }

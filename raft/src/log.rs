@@ -23,7 +23,7 @@ use crate::storage::wal::{Recovered, Wal};
 use crate::storage::{Dir, Identity, off_thread};
 use crate::wire::ClusterIdentity;
 use crate::{
-    ChangeError, Config, Incarnation, Member, MemberRole, OpenError, ProposeError, RaftId, Role,
+    ChangeError, ClusterEpoch, Config, Member, MemberRole, OpenError, ProposeError, RaftId, Role,
     StateMachine, Status, TransferError, Transport, compaction, membership, reads, status,
 };
 
@@ -222,7 +222,7 @@ impl Log {
     }
 
     /// When this member last heard from another one that led; `None` if never since its start.
-    pub fn leader_heard_at(&self) -> Option<std::time::Instant> {
+    pub fn leader_seen_at(&self) -> Option<std::time::Instant> {
         self.0.core.context.heard.at()
     }
 
@@ -327,7 +327,7 @@ pub(crate) fn open_wal(dir: &Dir, config: &Config) -> Result<(Wal, Recovered), O
     Wal::open(&dir.path, dir.identity, dir.key.clone(), config.segment_bytes, config.incarnation, &media)
 }
 
-fn open_storage(config: &Config) -> Result<(LogStore, Snapshots, Incarnation), OpenError> {
+fn open_storage(config: &Config) -> Result<(LogStore, Snapshots, ClusterEpoch), OpenError> {
     let identity = Identity { cluster: config.cluster, id: config.id };
     let dir = Arc::new(Dir::open(&config.dir, identity)?);
     let snapshots = Snapshots::open(dir.clone())?;

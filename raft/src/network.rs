@@ -35,7 +35,7 @@ use crate::storage::simulated;
 use crate::storage::snapshot::{CHUNK_BYTES, SnapshotFile, Snapshots};
 use crate::types::{Contact, LogId, Types, Vote};
 use crate::wire::{self, Body, ClusterIdentity, SnapshotBeginPb, SnapshotEndPb, TransferPb};
-use crate::{Incarnation, Member, RaftId};
+use crate::{ClusterEpoch, Member, RaftId};
 
 /// When the leader was last heard, as recorded by the receiving side.
 #[derive(Default)]
@@ -198,8 +198,8 @@ impl PeerContext {
     }
 
     /// The later cluster epoch, if one is known.
-    pub(crate) fn superseded(&self) -> Option<Incarnation> {
-        Some(self.superseded.load(Ordering::Relaxed)).filter(|by| *by != 0).map(Incarnation)
+    pub(crate) fn superseded(&self) -> Option<ClusterEpoch> {
+        Some(self.superseded.load(Ordering::Relaxed)).filter(|by| *by != 0).map(ClusterEpoch)
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::network::PeerContext;
 use crate::types::{LogId, StoredMembership, Types};
-use crate::{Incarnation, Member, RaftId};
+use crate::{ClusterEpoch, Member, RaftId};
 
 /// The role of a manager in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub struct Status {
     pub role: Role,
     pub term: u64,
     /// The leader, as far as the manager knows. A follower that is cut off continues to name its last leader;
-    /// see [`Status::quorum_heard_at`].
+    /// see [`Status::quorum_seen_at`].
     pub leader: Option<Member>,
     /// The last index known to be committed.
     pub committed: u64,
@@ -58,17 +58,17 @@ pub struct Status {
     pub joint: bool,
     /// On a leader, when a quorum last acknowledged it; on others, when they last heard from their leader.
     /// Updated without notifying watchers.
-    pub quorum_heard_at: Option<Instant>,
+    pub quorum_seen_at: Option<Instant>,
     /// Interval of a leader's heartbeats.
     pub heartbeat: Duration,
     /// Whether the others have committed a membership without this manager. It receives no more entries, and
     /// should wipe its directory.
     pub removed: bool,
     /// The cluster epoch to which this log belongs.
-    pub incarnation: Incarnation,
+    pub incarnation: ClusterEpoch,
     /// The later epoch in which the cluster continues without this manager. The manager no longer votes
     /// or follows, and must be shut down.
-    pub superseded: Option<Incarnation>,
+    pub superseded: Option<ClusterEpoch>,
     /// The reason why the log stopped; it must be opened again.
     pub failed: Option<String>,
     /// Whether there are committed entries, but the applied index has not moved for [`crate::Config::stall`].
@@ -99,11 +99,11 @@ impl Status {
     /// Replaces the status by `next`, and returns whether to notify watchers.
     fn replace_with(&mut self, mut next: Self) -> bool {
         // A heartbeat alone does not notify watchers.
-        let heard = next.quorum_heard_at.take();
-        self.quorum_heard_at = None;
+        let heard = next.quorum_seen_at.take();
+        self.quorum_seen_at = None;
         let wait_for_change = *self != next;
         *self = next;
-        self.quorum_heard_at = heard;
+        self.quorum_seen_at = heard;
         wait_for_change
     }
 }
@@ -134,7 +134,7 @@ pub(crate) async fn publish(
         let behind = next.committed > next.applied;
         next.stalled = behind && progress.1.elapsed() >= stall;
         if next.role != Role::Leader {
-            next.quorum_heard_at = context.heard.at();
+            next.quorum_seen_at = context.heard.at();
         }
         if next.membership_index != membership {
             membership = next.membership_index;
@@ -227,12 +227,10 @@ impl Members {
             learners: self.learners.clone(),
             membership_index: index(metrics.membership_config.log_id()),
             joint: metrics.membership_config.get_joint_config().len() > 1,
-            quorum_heard_at: metrics
-                .last_quorum_acked
-                .and_then(|at| Instant::now().checked_sub(at.elapsed())),
+            quorum_seen_at: metrics.last_quorum_acked.and_then(|at| Instant::now().checked_sub(at.elapsed())),
             heartbeat: Duration::default(),
             removed: false,
-            incarnation: Incarnation::FIRST,
+            incarnation: ClusterEpoch::FIRST,
             superseded: None,
             failed,
             stalled: false,

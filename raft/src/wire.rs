@@ -9,7 +9,7 @@ use prost::encoding::{self, WireType};
 use crate::disk::Disk;
 use crate::format::{EntryField, EntryPb, LogIdPb, Malformed, SnapshotMetaPb, VotePb};
 use crate::types::{Entry, LogId, Types};
-use crate::{ClusterTag, Incarnation, RaftId};
+use crate::{ClusterEpoch, ClusterTag, RaftId};
 
 type AppendRequest = openraft::raft::AppendEntriesRequest<Types>;
 type AppendResult = openraft::raft::StreamAppendResult<Types>;
@@ -345,7 +345,7 @@ impl Body {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterIdentity {
     pub(crate) cluster: ClusterTag,
-    pub(crate) incarnation: Incarnation,
+    pub(crate) incarnation: ClusterEpoch,
 }
 
 /// The error for a message that was not accepted.
@@ -353,7 +353,7 @@ pub(crate) struct ClusterIdentity {
 pub(crate) struct RejectedMessage {
     pub(crate) message: String,
     /// The sender's cluster epoch, if it is later than ours.
-    pub(crate) newer: Option<Incarnation>,
+    pub(crate) newer: Option<ClusterEpoch>,
 }
 
 impl From<String> for RejectedMessage {
@@ -444,7 +444,7 @@ pub(crate) fn open(
         let theirs = ClusterTag(envelope.cluster);
         return Err(format!("the message is from cluster {theirs}, this is {}", identity.cluster).into());
     }
-    let theirs = Incarnation(envelope.incarnation.max(Incarnation::FIRST.0));
+    let theirs = ClusterEpoch(envelope.incarnation.max(ClusterEpoch::FIRST.0));
     if theirs != identity.incarnation {
         return Err(epoch_mismatch(identity.incarnation, theirs));
     }
@@ -476,7 +476,7 @@ pub(crate) fn understand(body: Body) {
     }
 }
 
-fn epoch_mismatch(ours: Incarnation, theirs: Incarnation) -> RejectedMessage {
+fn epoch_mismatch(ours: ClusterEpoch, theirs: ClusterEpoch) -> RejectedMessage {
     let newer = ours.precedes(theirs).then_some(theirs);
     let message = match (newer, theirs.precedes(ours)) {
         (Some(_), _) => {
@@ -506,7 +506,7 @@ mod tests {
     fn a_message_for_another_is_refused() {
         let body = || Body::ReadIndex(Empty {});
         let identity =
-            |cluster| ClusterIdentity { cluster: ClusterTag(cluster), incarnation: Incarnation::FIRST };
+            |cluster| ClusterIdentity { cluster: ClusterTag(cluster), incarnation: ClusterEpoch::FIRST };
         let frame = seal(identity(1), RaftId(2), RaftId(3), body());
         assert_eq!(open(identity(1), RaftId(3), frame.clone()), Ok((RaftId(2), body())));
         assert!(open(identity(9), RaftId(3), frame.clone()).unwrap_err().message.contains("cluster"));
@@ -518,7 +518,7 @@ mod tests {
     #[test]
     fn a_message_of_another_incarnation_is_refused_and_a_later_one_ends_ours() {
         let identity = |incarnation| ClusterIdentity { cluster: ClusterTag(1), incarnation };
-        let (first, second) = (Incarnation::FIRST, Incarnation::FIRST.next(7));
+        let (first, second) = (ClusterEpoch::FIRST, ClusterEpoch::FIRST.next(7));
         let sealed = |of| seal(identity(of), RaftId(2), RaftId(3), Body::ReadIndex(Empty {}));
         let heard = |of, by| open(identity(by), RaftId(3), sealed(of)).map_err(|unfit| unfit.newer);
         assert!(heard(second, second).is_ok());
@@ -538,7 +538,7 @@ mod tests {
 
     #[test]
     fn appended_entries_arrive_unchanged() {
-        let identity = ClusterIdentity { cluster: ClusterTag(7), incarnation: Incarnation::FIRST };
+        let identity = ClusterIdentity { cluster: ClusterTag(7), incarnation: ClusterEpoch::FIRST };
         let vote: Vote = Vote::new_committed(4, 1);
         let id = |index| LogId { leader_id: vote.leader_id, index };
         let command = |byte| crate::types::Payload::Normal(crate::types::Command(vec![byte; 200].into()));

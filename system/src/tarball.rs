@@ -90,6 +90,7 @@ impl<R: Read> Reader<R> {
     /// # Errors
     /// [`io::ErrorKind::InvalidData`] if this is no tar archive or one of an unsupported kind,
     /// [`io::ErrorKind::UnexpectedEof`] if it is incomplete, and errors of the underlying reader.
+    #[allow(clippy::should_implement_trait, reason = "the data of an entry is read from the reader itself")]
     pub fn next(&mut self) -> io::Result<Option<Entry>> {
         let (mut long_name, mut long_link, mut records) = (None, None, None);
         loop {

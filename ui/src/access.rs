@@ -1,6 +1,6 @@
 //! Authenticates requests: only the browser of the user who started the command is allowed.
 
-use super::refusal::HttpError;
+use super::error::HttpError;
 use http::header::{COOKIE, HOST, ORIGIN};
 use http::{HeaderMap, HeaderName, Method, StatusCode};
 use rswarm_proto::secret::{base36, random};

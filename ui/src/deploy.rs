@@ -1,7 +1,7 @@
 //! Deploys a Compose file from the web UI: the browser receives the plan and sends the same plan back to apply it.
 //! The managers reject a plan whose result would differ by then.
 
-use super::refusal::HttpError;
+use super::error::HttpError;
 use super::reply::{self, Reply};
 use super::to_json;
 use base64::Engine as _;
@@ -36,7 +36,7 @@ struct Chosen {
 
 /// A remark about a line of the text.
 #[derive(Debug, PartialEq, Serialize)]
-struct Remark {
+struct Diagnostic {
     line: usize,
     text: String,
     is_refused: bool,
@@ -98,14 +98,14 @@ fn declared(name: &str, text: String) -> Result<Declared, HttpError> {
 }
 
 /// The errors and warnings to show.
-fn remarks(declared: &Declared) -> Vec<Remark> {
-    let response = declared.remarks.iter().filter(|remark| remark.outcome != Outcome::Applied);
+fn remarks(declared: &Declared) -> Vec<Diagnostic> {
+    let response = declared.diagnostics.iter().filter(|remark| remark.outcome != Outcome::Applied);
     let rendered = response.map(|remark| {
         let path = remark.place.to_string();
         let text = if path.is_empty() { remark.text.clone() } else { format!("{path}: {}", remark.text) };
-        Remark { line: remark.line, text, is_refused: remark.outcome == Outcome::Refused }
+        Diagnostic { line: remark.line, text, is_refused: remark.outcome == Outcome::Rejected }
     });
-    let mut remarks: Vec<Remark> = rendered.collect();
+    let mut remarks: Vec<Diagnostic> = rendered.collect();
     remarks.dedup();
     remarks
 }
@@ -121,14 +121,14 @@ mod tests {
     #[test]
     fn a_file_becomes_the_services_of_its_stack() {
         let declared = read("services:\n  web:\n    image: nginx\n");
-        assert!(declared.is_whole(), "{:?}", declared.remarks);
+        assert!(declared.is_whole(), "{:?}", declared.diagnostics);
         assert_eq!(declared.services.len(), 1);
     }
 
     #[test]
     fn a_slip_is_marked_with_its_line() {
         let declared = read("services:\n  web:\n    image: nginx\n    imgae: nginx\n");
-        let refused: Vec<Remark> =
+        let refused: Vec<Diagnostic> =
             remarks(&declared).into_iter().filter(|remark| remark.is_refused).collect();
         assert_eq!(refused.iter().map(|remark| remark.line).collect::<Vec<_>>(), [4], "{refused:?}");
     }
@@ -137,7 +137,8 @@ mod tests {
     fn a_file_that_needs_others_names_the_command_that_reads_them() {
         let declared = read("services:\n  web:\n    image: nginx\n    env_file: web.env\n");
         assert!(!declared.is_whole());
-        let is_mentioned = remarks(&declared).iter().any(|remark| remark.text.contains("`rswarm stack deploy`"));
-        assert!(is_mentioned, "{:?}", declared.remarks);
+        let is_mentioned =
+            remarks(&declared).iter().any(|remark| remark.text.contains("`rswarm stack deploy`"));
+        assert!(is_mentioned, "{:?}", declared.diagnostics);
     }
 }

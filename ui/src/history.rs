@@ -1,10 +1,10 @@
 //! Resource usage over the last hour or day, for the web UI.
 
+use super::error::HttpError;
 use super::query::Query;
-use super::refusal::HttpError;
 use super::reply::{self, Reply};
 use super::to_json;
-use rswarm_cli::picture::history;
+use rswarm_cli::view_model::history;
 use rswarm_client::Client;
 
 /// The maximum number of nodes queried at once.

@@ -4,7 +4,7 @@
 
 use super::board::{Board, Cursor, Objects};
 use super::to_json;
-use rswarm_cli::picture::{Events, TaskCache, Snapshot, EventPosition};
+use rswarm_cli::view_model::{EventPosition, Events, Snapshot, TaskCache};
 use rswarm_client::{Ages, Client};
 use rswarm_proto::secret::random;
 use std::sync::{Mutex, MutexGuard, PoisonError};

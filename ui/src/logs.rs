@@ -1,7 +1,7 @@
 //! Task logs for the web UI.
 
+use super::error::HttpError;
 use super::query::Query;
-use super::refusal::HttpError;
 use super::reply::{self, Reply};
 use super::to_json;
 use futures_util::stream::{StreamExt as _, select_all};

@@ -1,6 +1,6 @@
 //! Parses URL query strings.
 
-use super::refusal::HttpError;
+use super::error::HttpError;
 use std::str::FromStr;
 
 /// Names with values. The page sends only ids and numbers, so nothing is encoded.

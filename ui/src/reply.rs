@@ -1,6 +1,6 @@
 //! Responses to the browser.
 
-use super::refusal::HttpError;
+use super::error::HttpError;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use http::header::{

@@ -2,9 +2,9 @@
 
 use super::access::{Access, check_site};
 use super::board::Cursor;
+use super::error::HttpError;
 use super::live::Live;
 use super::query::Query;
-use super::refusal::HttpError;
 use super::reply::{self, Reply};
 use super::{changes, deploy, history, logs, owner, page, updates};
 use bytes::Bytes;

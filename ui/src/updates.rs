@@ -1,6 +1,6 @@
 //! A service's buttons: pause or resume its update, and roll it back.
 
-use super::refusal::HttpError;
+use super::error::HttpError;
 use super::reply::{self, Reply};
 use http::StatusCode;
 use rswarm_client::Client;

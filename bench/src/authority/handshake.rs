@@ -18,8 +18,9 @@ pub async fn proves(machine: Ipv4Addr, host: &str, answer: &str) -> io::Result<b
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
     let config = config.map_err(io::Error::other)?.dangerous();
-    let mut config =
-        config.with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider))).with_no_client_auth();
+    let mut config = config
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider)))
+        .with_no_client_auth();
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
     let stream = TcpStream::connect((machine, 443)).await?;

@@ -3,7 +3,7 @@
 use crate::site::Site;
 use anyhow::{Context, Result};
 use futures_util::{StreamExt, TryStreamExt};
-use rswarm::agent::SeatStatus;
+use rswarm::agent::MemberStatus;
 use rswarm::agent::SessionMessage;
 use rswarm::agent::session::{Managers, Outbox, Session};
 use rswarm::api::local::request_join;
@@ -17,7 +17,7 @@ use rswarm_control::model::{Description, Resources};
 use rswarm_control::worker::{Action, Effect, Observation, Worker};
 use rswarm_proto::convert;
 use rswarm_proto::v1 as pb;
-use rswarm_raft::Incarnation;
+use rswarm_raft::ClusterEpoch;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
@@ -129,12 +129,12 @@ impl Fleet {
         let managers = Managers { known: known.collect(), ..Managers::default() };
         let (heard, hears) = mpsc::channel(QUEUE_CAPACITY);
         let outbox = Outbox::default();
-        let incarnation = Incarnation(issued.incarnation);
-        let (seat_status, stands) = watch::channel(SeatStatus { incarnation, seat: 0, lost: false });
+        let incarnation = ClusterEpoch(issued.incarnation);
+        let (member_status, stands) = watch::channel(MemberStatus { incarnation, seat: 0, lost: false });
         let session = Session {
             dialer: Arc::new(Dialer::new(credentials, issued.cluster_id.clone())?),
             outbox: outbox.clone(),
-            heard,
+            incoming: heard,
             managers: Arc::new(Mutex::new(managers)),
             hello: Box::new(move || {
                 Box::pin(std::future::ready(pb::Hello {
@@ -144,9 +144,9 @@ impl Fleet {
                 }))
             }),
             contact: watch::channel(None).0,
-            seat_status: stands,
+            member_status: stands,
             roots: watch::channel(None).0,
-            elsewhere: Arc::default(),
+            reconnect: Arc::default(),
         };
         let node: NodeId = issued.node_id.parse().context("a node's id cannot be read")?;
         let (first, begun) = oneshot::channel();
@@ -158,7 +158,7 @@ impl Fleet {
             first: Some(first),
             table: 0,
             reads: number == 0,
-            _standing: seat_status,
+            _standing: member_status,
         };
         let stop = self.stop.clone();
         self.tracker.spawn_on(async move { session.keep(stop).await }, threads);
@@ -189,7 +189,7 @@ struct Agent {
     /// Whether this node decodes the updates to its table. Only the first node does: in a real cluster each
     /// node decodes them on its own machine, and here one machine stands for a thousand.
     reads: bool,
-    _standing: watch::Sender<SeatStatus>,
+    _standing: watch::Sender<MemberStatus>,
 }
 
 impl Agent {
@@ -222,7 +222,7 @@ impl Agent {
                 SessionMessage::Managers(_) | SessionMessage::Confirmed(_) => {}
                 // Its tasks have no files.
                 SessionMessage::Payload(_) => {}
-                SessionMessage::Outdated(_) | SessionMessage::Refused { .. } => return,
+                SessionMessage::Outdated(_) | SessionMessage::Rejected { .. } => return,
             }
         }
     }

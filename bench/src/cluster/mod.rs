@@ -185,7 +185,8 @@ async fn probe(
         let known = fleet.expect(&name, PROBE);
         site.create(front, &service(&name, PROBE, &[])).await?;
         let answered = started_at.elapsed();
-        let known = tokio::time::timeout(WAIT_TIMEOUT, known).await.context("a small service is never placed")?;
+        let known =
+            tokio::time::timeout(WAIT_TIMEOUT, known).await.context("a small service is never placed")?;
         let took = known.context("the nodes are gone")?.duration_since(started_at);
         latencies.push(took.as_secs_f64() * 1_000.0);
         if took > slowest.0 {

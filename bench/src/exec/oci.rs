@@ -53,7 +53,8 @@ impl Oci {
     /// The first line of the runtime's `--version`.
     pub fn version(&self) -> String {
         let output = Command::new(&self.path).arg("--version").output();
-        let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+        let text =
+            output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
         text.lines().next().unwrap_or("of unknown version").to_owned()
     }
 

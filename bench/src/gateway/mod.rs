@@ -16,7 +16,7 @@ use anyhow::{Context, Result, ensure};
 use load::{Clients, HOST, Load};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use processors::Processors;
-use proxy::{ProxyKind, Proxy, Site};
+use proxy::{Proxy, ProxyKind, Site};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};

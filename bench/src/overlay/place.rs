@@ -115,7 +115,8 @@ impl Authority {
     /// The configuration of `node`'s mesh.
     pub fn mesh(&self, node: &NodeId, listen: SocketAddr) -> Result<peer::Config> {
         let (key, csr) = ca::request()?;
-        let certificate = self.0.sign(&csr, node.as_str(), CLUSTER, SystemTime::now(), CERTIFICATE_LIFETIME)?;
+        let certificate =
+            self.0.sign(&csr, node.as_str(), CLUSTER, SystemTime::now(), CERTIFICATE_LIFETIME)?;
         let credentials = tls::Credentials::new(&certificate, &self.0.cert_pem, &key)?;
         let whose = |chain: &[CertificateDer<'_>]| Some(NodeId::new(ca::subject(chain.first()?)?.1));
         Ok(peer::Config {

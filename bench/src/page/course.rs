@@ -97,7 +97,8 @@ impl Course {
     fn watch(&self, browser: &mut Browser, screen: &str, frames: &mut Frames) -> Result<()> {
         ensure!(!self.interrupted.load(Ordering::Relaxed), "interrupted");
         let mut longest = || -> Result<f64> {
-            let longest = browser.evaluate(LONGEST)?.as_f64().context("the browser does not report frame times")?;
+            let longest =
+                browser.evaluate(LONGEST)?.as_f64().context("the browser does not report frame times")?;
             Ok(longest.max(SLOW_MS))
         };
         let opened = longest()?;

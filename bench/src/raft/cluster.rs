@@ -2,7 +2,7 @@
 
 use super::load::{Outcome, Window};
 use super::member::{self, CLUSTER, Papers};
-use super::order::{Order, MemberStatus};
+use super::order::{MemberStatus, Order};
 use anyhow::{Context, Result, anyhow};
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -110,7 +110,8 @@ impl Cluster {
         let member = self.members.get_mut(at).context("there is no such member")?;
         let (orders, answers) = member.orders.as_mut().context("etcd does not accept benchmark commands")?;
         orders.write_all(format!("{order}\n").as_bytes()).await?;
-        let line = answers.next_line().await?.with_context(|| format!("the member exited during `{order}`"))?;
+        let line =
+            answers.next_line().await?.with_context(|| format!("the member exited during `{order}`"))?;
         Ok(line.split(' ').map(|word| word.parse().unwrap_or_default()).collect())
     }
 

@@ -1,6 +1,6 @@
 //! Whether an undisturbed cluster keeps its leader while the machine's processors are busy.
 
-use super::cluster::{Cluster, MEMBERS, Implementation};
+use super::cluster::{Cluster, Implementation, MEMBERS};
 use super::load::steady;
 use super::{Scratch, note};
 use crate::figure::Of::{Max, P99, Sum};

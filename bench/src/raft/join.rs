@@ -3,7 +3,7 @@
 
 use super::cluster::{Cluster, Implementation, NEWCOMER};
 use super::load::steady;
-use super::order::{Order, MemberStatus};
+use super::order::{MemberStatus, Order};
 use super::{Scratch, note};
 use crate::figure::{Figure, Of, Samples};
 use crate::load::{Shot, gap};

@@ -4,7 +4,7 @@
 use super::cluster::MEMBERS;
 use super::kv::{Store, View};
 use super::load;
-use super::order::{Order, MemberStatus};
+use super::order::{MemberStatus, Order};
 use anyhow::{Context, Result};
 use futures_util::future::LocalBoxFuture;
 use prost::Message;

@@ -139,7 +139,11 @@ fn list(json: bool, out: &mut impl Write) -> Result<ExitCode> {
                 "for_clusters": drill.for_clusters, "needs_namespaces": drill.needs_namespaces,
             })
         });
-        writeln!(out, "{}", serde_json::to_string_pretty(&all.collect::<Vec<_>>()).context("cannot encode JSON")?)?;
+        writeln!(
+            out,
+            "{}",
+            serde_json::to_string_pretty(&all.collect::<Vec<_>>()).context("cannot encode JSON")?
+        )?;
         return Ok(ExitCode::SUCCESS);
     }
     for drill in drill::ALL {
@@ -348,7 +352,8 @@ impl Run {
             };
             fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
         }
-        let default_path = || (self.all && Path::new("docs").is_dir()).then(|| PathBuf::from("docs/scorecard.md"));
+        let default_path =
+            || (self.all && Path::new("docs").is_dir()).then(|| PathBuf::from("docs/scorecard.md"));
         if let Some(path) = self.scorecard.clone().or_else(default_path) {
             fs::write(&path, drill::scorecard(trials))
                 .with_context(|| format!("cannot write {}", path.display()))?;
@@ -408,7 +413,7 @@ mod tests {
         let stack = Some("drill-shop".to_owned());
         let options = compose::Options { files: vec![file], name: stack, ..Default::default() };
         let Reading::Done(declared) = compose::read(&files, &options) else { panic!("it needs other files") };
-        assert!(declared.is_whole(), "{:?}", declared.remarks);
+        assert!(declared.is_whole(), "{:?}", declared.diagnostics);
         let services: Vec<_> = declared.services.keys().collect();
         assert_eq!(services, ["drill-shop_setup", "drill-shop_web"]);
     }

@@ -220,7 +220,7 @@ impl Command {
         if let Verb::Load { file, name: name @ None } = &mut self.verb {
             *name = Some(lab::saved_name(file)?);
         }
-        if let Some(code) = rootless::step_onto_ground(self.verb.intent())? {
+        if let Some(code) = rootless::enter_namespaces(self.verb.intent())? {
             return Ok(code);
         }
         match self.verb {
@@ -451,8 +451,7 @@ fn host_service(text: &str) -> Result<(Option<String>, lab::HostService), String
 /// The capacity of a node: `2,1g`, or `n2:0.5,512m`.
 fn capacity(text: &str) -> Result<(Option<String>, lab::Capacity), String> {
     let (node, value) = split_node_prefix(text);
-    let (cpus, memory) =
-        value.split_once(',').ok_or("expected [NODE:]CPUS,MEMORY, such as n1:2,1g")?;
+    let (cpus, memory) = value.split_once(',').ok_or("expected [NODE:]CPUS,MEMORY, such as n1:2,1g")?;
     Ok((node, lab::Capacity { nano_cpus: parse_cpus(cpus)?, memory: parse_bytes(memory)? }))
 }
 
@@ -463,7 +462,9 @@ fn list(format: Kind, out: &mut impl Write) -> Result<()> {
     for name in Lab::list(&base)? {
         match Lab::open(&base, &name).and_then(|lab| lab.status()) {
             Ok(status) => all.push(status),
-            Err(error) => eprintln!("lab \"{name}\": {error:#}; remove it with `rswarm lab down --name {name}`"),
+            Err(error) => {
+                eprintln!("lab \"{name}\": {error:#}; remove it with `rswarm lab down --name {name}`")
+            }
         }
     }
     if format == Kind::Json {

@@ -51,7 +51,9 @@ pub fn container_oom(scene: &mut Scene<'_>) -> Result<()> {
         says.contains("memory") || says.contains("oom"),
         format!("the task's error does not state the cause: {told}"),
     );
-    scene.site.until("the service responds again", Duration::from_secs(40), || load::get(address, PORT).map(drop))?;
+    scene.site.until("the service responds again", Duration::from_secs(40), || {
+        load::get(address, PORT).map(drop)
+    })?;
     scene.note("the replacement task responds");
     scene.failures(since, 0.0, 1.0);
     scene.restarts(&[])
@@ -100,7 +102,8 @@ pub fn log_flood(scene: &mut Scene<'_>) -> Result<()> {
     let address = serve(scene, "drill-flood", PORT, &[])?;
     let node = scene.site.runs(&scene.askable, "drill-flood", 1, LONG)?.remove(0).node;
     let (manager, place) = (scene.manager()?, format!("node.hostname=={node}"));
-    let words = ["service", "create", "--detach", "--name", QUIET_SERVICE, "--constraint", &place, "rswarm/demo"];
+    let words =
+        ["service", "create", "--detach", "--name", QUIET_SERVICE, "--constraint", &place, "rswarm/demo"];
     scene.site.act(&manager, &[&words[..], &["--print-every", "100ms"]].concat())?;
     let (site, askable) = (scene.site, scene.askable.clone());
     let heard = || -> Result<Vec<(u64, u64)>> {
@@ -237,7 +240,10 @@ pub fn fenced_node_cut(scene: &mut Scene<'_>) -> Result<()> {
     let mut next = None;
     scene.site.until("the task runs on another node", Duration::from_secs(60), || {
         let tasks = site.tasks(&askable, NAME)?;
-        let other = tasks.iter().find(|task| task.runs() && task.id != first.id).context("no replacement task is running")?;
+        let other = tasks
+            .iter()
+            .find(|task| task.runs() && task.id != first.id)
+            .context("no replacement task is running")?;
         next = site.containers()?.get(&other.id).and_then(|pid| process_start_ms(*pid));
         next.map(drop).context("the replacement task has no process")
     })?;

@@ -73,7 +73,9 @@ pub(super) fn new_versions(site: Site<'_>, managers: &[String], troubled: &str) 
     have(site, managers, &[old_config, old_secret])?;
 
     let update = |kind: &str, name: &str, file: File| {
-        with_file(site, file.text, |path| retry_command(site, managers, &[kind, "update", name, path], || false))
+        with_file(site, file.text, |path| {
+            retry_command(site, managers, &[kind, "update", name, path], || false)
+        })
     };
     update("config", CONFIG, config)?;
     have(site, managers, &[config, old_secret])?;
@@ -184,7 +186,12 @@ fn create(site: Site<'_>, managers: &[String], kind: &str, name: &str, words: &[
 }
 
 /// Runs a command until it succeeds, or until it `is_done`: the answer to an earlier attempt may be lost.
-fn retry_command(site: Site<'_>, managers: &[String], words: &[&str], is_done: impl Fn() -> bool) -> Result<()> {
+fn retry_command(
+    site: Site<'_>,
+    managers: &[String],
+    words: &[&str],
+    is_done: impl Fn() -> bool,
+) -> Result<()> {
     let mut turn = managers.iter().cycle();
     site.until(&format!("`rswarm {}` succeeds", words.join(" ")), LONG, || {
         let answer = site.act(turn.next().context("there is no manager")?, words);

@@ -65,7 +65,8 @@ pub fn disk_slow(scene: &mut Scene<'_>) -> Result<()> {
     let leader = scene.victims[0].clone();
     expect_lead(scene, &leader)?;
     let (site, askable) = (scene.site, scene.askable.clone());
-    let since = scene.harm(&format!("the disk of {leader}, the leader, is limited to {WRITES} write per second"));
+    let since =
+        scene.harm(&format!("the disk of {leader}, the leader, is limited to {WRITES} write per second"));
     site.lab()?.set_disk(&leader, Disk::Slow(WRITES))?;
     scene.site.until("a new leader is elected", LONG, || {
         let now = site.leader(&askable)?;
@@ -106,7 +107,7 @@ pub fn disk_corrupt(scene: &mut Scene<'_>) -> Result<()> {
     let told = scene.site.until(&format!("{node} reports its corrupt log"), LONG, || {
         let output = fs::read(&log).with_context(|| format!("cannot read {}", log.display()))?;
         let output = String::from_utf8_lossy(output.get(said_before..).unwrap_or_default()).into_owned();
-        ensure!(output.contains("damaged"), "it has not logged the corruption");
+        ensure!(output.contains("corrupt"), "it has not logged the corruption");
         Ok(())
     });
     if let Err(error) = told {

@@ -160,7 +160,11 @@ fn whole(bytes: &[u8]) -> Result<Option<String>> {
     ensure!(bytes.len() <= RESPONSE_MAX, "the response is too large");
     let text = String::from_utf8_lossy(bytes);
     let Some((head, body)) = text.split_once("\r\n\r\n") else { return Ok(None) };
-    ensure!(head.starts_with("HTTP/1.1 200"), "unexpected response: {}", head.lines().next().unwrap_or("nothing"));
+    ensure!(
+        head.starts_with("HTTP/1.1 200"),
+        "unexpected response: {}",
+        head.lines().next().unwrap_or("nothing")
+    );
     let mut fields = head.lines().filter_map(|line| line.split_once(':'));
     let length = fields.find(|(name, _)| name.eq_ignore_ascii_case("content-length"));
     let length: usize = length.context("the response has no Content-Length")?.1.trim().parse()?;

@@ -141,7 +141,8 @@ impl Stream {
                     let open = account.open(started_at - zero);
                     let answer = request(open.key.1);
                     let took = started_at.elapsed();
-                    let shot = Shot { at: started_at - zero, took, ok: answer.is_ok(), opened: None, port: 0 };
+                    let shot =
+                        Shot { at: started_at - zero, took, ok: answer.is_ok(), opened: None, port: 0 };
                     account.note(shot, answer.err().map(|error| format!("{error:#}")).as_deref());
                     drop(open);
                     thread::sleep(pace.saturating_sub(took));
@@ -227,7 +228,11 @@ pub fn get_path(address: IpAddr, port: u16, path: &str) -> Result<String> {
         .context("cannot ask")?;
     let mut answer = String::new();
     stream.take(1 << 20).read_to_string(&mut answer).context("cannot read the response")?;
-    ensure!(answer.starts_with("HTTP/1.1 200"), "unexpected response: {}", answer.lines().next().unwrap_or("nothing"));
+    ensure!(
+        answer.starts_with("HTTP/1.1 200"),
+        "unexpected response: {}",
+        answer.lines().next().unwrap_or("nothing")
+    );
     Ok(answer)
 }
 

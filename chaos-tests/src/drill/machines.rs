@@ -266,7 +266,9 @@ fn written_after(scene: &mut Scene<'_>, since: Duration) -> Result<()> {
         let shots = scene.shots("write").into_iter().filter(|shot| shot.ok && shot.at > since);
         shots.map(|shot| shot.at + shot.took).min()
     };
-    scene.site.until("a write is acknowledged", LONG, || first(scene).map(drop).context("no write has succeeded"))?;
+    scene.site.until("a write is acknowledged", LONG, || {
+        first(scene).map(drop).context("no write has succeeded")
+    })?;
     let took = first(scene).unwrap_or(since).saturating_sub(since);
     scene.measure_time("writable_after_start", took, 3_000.0, 30_000.0);
     scene.note(&format!("writable {took:.2?} later"));

@@ -3,7 +3,7 @@
 //!
 //! A drill without load proves nothing, so it fails unless requests succeed both before and after the fault.
 
-mod catalogue;
+mod catalog;
 mod clocks;
 mod containers;
 mod deployments;
@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-pub use catalogue::ALL;
+pub use catalog::ALL;
 pub use deployments::COMPOSE;
 pub use history::History;
 pub use html::page;

@@ -155,7 +155,9 @@ impl Scene<'_> {
     fn play(&mut self, drill: &Drill, rounds: u32, samples: &Arc<Mutex<Vec<Sample>>>) -> Result<()> {
         let seen_into = match self.site.ground {
             Ground::Lab(lab) => !lab.backend()?.is_vm(),
-            Ground::Cluster(_) if !drill.for_clusters => bail!("this drill disrupts nodes, so it runs only on labs"),
+            Ground::Cluster(_) if !drill.for_clusters => {
+                bail!("this drill disrupts nodes, so it runs only on labs")
+            }
             Ground::Cluster(_) => false,
         };
         if let Some(why) = drill.needs_namespaces.filter(|_| !seen_into) {
@@ -223,11 +225,13 @@ impl Scene<'_> {
         let (zero, timeout) = (self.zero, load::REQUEST * site.pace);
         let rate = |default: u32| (default / site.pace).max(1);
         let (targets, published) = (self.aims.published.clone(), rate(self.load.published));
-        let published = Stream::requests(zero, RequestPlan { targets, place: None, rate: published, patience: timeout });
+        let published =
+            Stream::requests(zero, RequestPlan { targets, place: None, rate: published, patience: timeout });
         self.streams.insert("published port", published);
         if self.load.gateways > 0 {
             let (targets, rate) = (self.aims.gateways.clone(), rate(self.load.gateways));
-            let gateways = Stream::requests(zero, RequestPlan { targets, place: None, rate, patience: timeout });
+            let gateways =
+                Stream::requests(zero, RequestPlan { targets, place: None, rate, patience: timeout });
             self.streams.insert("gateways", gateways);
         }
         if inside {

@@ -126,7 +126,8 @@ async fn one(zero: Instant, target: SocketAddr, patience: Duration, account: &Ar
     let _open = account.open(at);
     let (mut opened, mut port) = (None, 0);
     let answer = async {
-        let mut stream = TcpStream::connect(target).await.map_err(describe_error).context("cannot connect")?;
+        let mut stream =
+            TcpStream::connect(target).await.map_err(describe_error).context("cannot connect")?;
         port = stream.local_addr()?.port();
         opened = Some(zero.elapsed());
         stream
@@ -138,7 +139,11 @@ async fn one(zero: Instant, target: SocketAddr, patience: Duration, account: &Ar
         let read = stream.take(RESPONSE_MAX).read_to_end(&mut answer).await;
         read.map_err(describe_error).context("cannot read the response")?;
         let first = answer.split(|byte| *byte == b'\r').next().unwrap_or_default();
-        ensure!(first.starts_with(b"HTTP/1.1 200"), "unexpected response: {:?}", String::from_utf8_lossy(first));
+        ensure!(
+            first.starts_with(b"HTTP/1.1 200"),
+            "unexpected response: {:?}",
+            String::from_utf8_lossy(first)
+        );
         anyhow::Ok(())
     };
     let answer = match timeout(patience, answer).await {

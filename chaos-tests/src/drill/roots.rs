@@ -24,7 +24,10 @@ pub fn ca_rotation(scene: &mut Scene<'_>) -> Result<()> {
     scene.note(&format!("all nodes have certificates of {} after {took:.2?}", second.trim()));
     let now = root_of(scene, &manager)?;
     scene.expect(now != first, "the root certificate did not change");
-    scene.expect(site.identities("ca_pem")?.values().all(|root| *root == now), "a node has a different root certificate");
+    scene.expect(
+        site.identities("ca_pem")?.values().all(|root| *root == now),
+        "a node has a different root certificate",
+    );
     scene.flows(20)?;
     scene.failures(since, 0.0, 0.1);
     scene.restarts(&[])?;

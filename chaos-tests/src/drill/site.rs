@@ -294,7 +294,11 @@ impl Site<'_> {
         loop {
             let Err(why) = holds() else { return Ok(()) };
             ensure!(!self.stop.load(Ordering::Relaxed), "interrupted");
-            ensure!(started_at.elapsed() <= bound, "timed out after {} s waiting until {what}: {why:#}", bound.as_secs());
+            ensure!(
+                started_at.elapsed() <= bound,
+                "timed out after {} s waiting until {what}: {why:#}",
+                bound.as_secs()
+            );
             thread::sleep(POLL_INTERVAL);
         }
     }

@@ -16,11 +16,16 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use super::phases::{NETWORK, Scene};
 use super::site::{Site, local_addresses};
-use super::{Load, DEFAULT_LOAD};
+use super::{DEFAULT_LOAD, Load};
 
 /// A light load, so that a spinning thread stands out.
-pub const LOAD: Load =
-    Load { replicas: 3, virtual_ip: 25, published: 25, write_pause: Duration::from_millis(200), ..DEFAULT_LOAD };
+pub const LOAD: Load = Load {
+    replicas: 3,
+    virtual_ip: 25,
+    published: 25,
+    write_pause: Duration::from_millis(200),
+    ..DEFAULT_LOAD
+};
 
 /// A global service, between whose tasks the pairs are checked.
 const SERVICE: &str = "drill-pairs";

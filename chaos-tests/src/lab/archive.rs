@@ -94,10 +94,7 @@ impl Lab {
         let _lock = self.lock()?;
         let record = self.record()?;
         if record.daemon.is_some() {
-            bail!(
-                "cannot save lab \"{}\": its nodes run a command other than the rswarm daemon",
-                self.name
-            );
+            bail!("cannot save lab \"{}\": its nodes run a command other than the rswarm daemon", self.name);
         }
         ensure!(!record.backend.is_debian(), "{NO_DEBIAN}");
         let moves = |node: &&NodeRecord| {
@@ -308,7 +305,10 @@ fn attributes(path: &Path) -> Result<Vec<(String, Vec<u8>)>> {
         let length = rustix::fs::lgetxattr(path, OsStr::from_bytes(name), &mut value);
         let length = length.context("cannot read extended attributes")?;
         value.truncate(length);
-        found.push((String::from_utf8(name.to_vec()).context("an extended attribute name is not valid UTF-8")?, value));
+        found.push((
+            String::from_utf8(name.to_vec()).context("an extended attribute name is not valid UTF-8")?,
+            value,
+        ));
     }
     Ok(found)
 }

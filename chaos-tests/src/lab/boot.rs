@@ -16,7 +16,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use rustix::process::Signal;
 
 use super::{
-    Lab, Options, OPERATION_TIMEOUT, Progress, connected, disks, links, machine,
+    Lab, OPERATION_TIMEOUT, Options, Progress, connected, disks, links, machine,
     orders::{order, order_within, spawn, tail},
     process::Process,
     record::{self, NodeRecord, Record},

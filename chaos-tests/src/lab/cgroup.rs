@@ -108,7 +108,9 @@ impl Groups {
         let (file, line) = match (old, new) {
             (Some(old), _) => (old, format!("{disk} {writes}")),
             (None, Some(new)) => (new, format!("{disk} wiops={writes}")),
-            (None, None) => bail!("cannot throttle the disk: neither the blkio nor the io cgroup controller is available"),
+            (None, None) => {
+                bail!("cannot throttle the disk: neither the blkio nor the io cgroup controller is available")
+            }
         };
         fs::write(&file, line).with_context(|| format!("cannot write {}", file.display()))
     }
@@ -205,7 +207,10 @@ impl Groups {
                 return Ok(());
             }
             if Instant::now() > end {
-                bail!("processes {pids:?} in {} did not exit after SIGKILL; check their state in /proc", self.path);
+                bail!(
+                    "processes {pids:?} in {} did not exit after SIGKILL; check their state in /proc",
+                    self.path
+                );
             }
             thread::sleep(Duration::from_millis(2));
         }

@@ -15,7 +15,7 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 
 use super::{
-    Backend, Lab, Options, OPERATION_TIMEOUT, Progress, Ran,
+    Backend, Lab, OPERATION_TIMEOUT, Options, Progress, Ran,
     machine::SOCKET,
     orders::{order, tail},
     running, vm,
@@ -183,7 +183,10 @@ impl Lab {
             let state = order(init, "status")?;
             ensure!(state.starts_with("running"), "the daemon of {name} {state}. {}", self.log_tail(name));
             if Instant::now() > end {
-                bail!("the daemon of {name} did not start listening within {timeout:?}. {}", self.log_tail(name));
+                bail!(
+                    "the daemon of {name} did not start listening within {timeout:?}. {}",
+                    self.log_tail(name)
+                );
             }
             ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
             thread::sleep(Duration::from_millis(if is_vm { 50 } else { 2 }));

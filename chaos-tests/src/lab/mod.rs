@@ -158,7 +158,12 @@ impl Options {
             bail!("a lab must have 1 to {NODES_MAX} nodes, not {}", self.nodes);
         }
         if !(1..=self.nodes).contains(&self.managers) {
-            bail!("a lab of {} nodes must have 1 to {} managers, not {}", self.nodes, self.nodes, self.managers);
+            bail!(
+                "a lab of {} nodes must have 1 to {} managers, not {}",
+                self.nodes,
+                self.nodes,
+                self.managers
+            );
         }
         if let Some((_, size)) = self.disks.iter().find(|(_, size)| *size < DISK_MIN) {
             bail!("a disk of {} MiB is too small; the minimum is {} MiB", size >> 20, DISK_MIN >> 20);
@@ -206,9 +211,7 @@ pub fn require_root() -> Result<()> {
     if nix::unistd::geteuid().is_root() {
         return Ok(());
     }
-    bail!(
-        "a lab requires root privileges: use sudo, or use `rswarm lab`, which creates a user namespace"
-    )
+    bail!("a lab requires root privileges: use sudo, or use `rswarm lab`, which creates a user namespace")
 }
 
 /// One lab.

@@ -34,7 +34,8 @@ pub(super) fn spawn(
         .stderr(file)
         .spawn()
         .with_context(|| format!("cannot run {}", program.display()))?;
-    let output = child.wait_with_output().with_context(|| format!("cannot read the output of {command}"))?.stdout;
+    let output =
+        child.wait_with_output().with_context(|| format!("cannot read the output of {command}"))?.stdout;
     let output = String::from_utf8_lossy(&output);
     // Two processes write, so their lines come in any order.
     let mut ready = false;

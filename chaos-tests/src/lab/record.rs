@@ -170,8 +170,9 @@ impl Record {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             text => text.with_context(|| format!("cannot read {}", path.display()))?,
         };
-        let mut record: Self = serde_json::from_slice(&text)
-            .with_context(|| format!("{} is corrupt; remove the lab with `rswarm lab down`", path.display()))?;
+        let mut record: Self = serde_json::from_slice(&text).with_context(|| {
+            format!("{} is corrupt; remove the lab with `rswarm lab down`", path.display())
+        })?;
         if record.format != FORMAT {
             bail!(
                 "{} was written by another version of rswarm; use that version to remove the lab",
@@ -256,7 +257,9 @@ pub(super) fn lock(directory: &Path) -> Result<Flock<File>> {
 pub(super) fn check_name(name: &str) -> Result<()> {
     let fine = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     if name.is_empty() || name.len() > 40 || !name.bytes().all(fine) || name.starts_with('-') {
-        bail!("invalid lab name \"{name}\": use up to 40 characters from a-z, 0-9 and -, not starting with -");
+        bail!(
+            "invalid lab name \"{name}\": use up to 40 characters from a-z, 0-9 and -, not starting with -"
+        );
     }
     Ok(())
 }

@@ -65,8 +65,10 @@ impl Contents<'_> {
         }
         let mut order = String::new();
         for module in self.kernel.files_of(&self.modules)? {
-            let name =
-                module.file_name().and_then(|name| name.to_str()).context("the module name is not valid UTF-8")?;
+            let name = module
+                .file_name()
+                .and_then(|name| name.to_str())
+                .context("the module name is not valid UTF-8")?;
             out = copy(out, &format!("modules/{name}"), &module)?;
             order = order + name + "\n";
         }

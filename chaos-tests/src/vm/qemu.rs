@@ -80,10 +80,7 @@ pub(super) fn run(
                 let _ = watch("KVM does not work here: the processor is emulated");
             }
             End::Silence if Instant::now() >= deadline => {
-                bail!(
-                    "the VM did not finish within {timeout:?}; console output:\n{}",
-                    tail(&console)
-                );
+                bail!("the VM did not finish within {timeout:?}; console output:\n{}", tail(&console));
             }
             End::Silence => {
                 bail!("the machine stopped before its command ended; its console:\n{}", tail(&console))

@@ -48,7 +48,7 @@ struct Order {
 enum Status {
     Open,
     Proven,
-    Refused,
+    Rejected,
 }
 
 /// A certificate, with its key.
@@ -113,7 +113,7 @@ impl Authority {
         match self.order(url)?.status {
             Status::Open => Ok(false),
             Status::Proven => Ok(true),
-            Status::Refused => Err(refused("the host was not proven")),
+            Status::Rejected => Err(refused("the host was not proven")),
         }
     }
 
@@ -126,10 +126,10 @@ impl Authority {
         let found = self.rng.pick(gateways).unwrap_or(false);
         let order = self.order(url)?;
         if order.status == Status::Open {
-            order.status = if found { Status::Proven } else { Status::Refused };
+            order.status = if found { Status::Proven } else { Status::Rejected };
         }
         match order.status {
-            Status::Refused => Err(refused("the answer is not there")),
+            Status::Rejected => Err(refused("the answer is not there")),
             Status::Open | Status::Proven => Ok(()),
         }
     }

@@ -4,7 +4,7 @@
 
 use super::rng::Rng;
 use super::{Event, M, Options, Planted, World};
-use rswarm_control::{State, Timestamp, level, steady};
+use rswarm_control::{State, Timestamp, level, monotonic};
 use std::time::Duration;
 
 const HOUR: i64 = 3_600_000;
@@ -68,7 +68,7 @@ impl World {
         let is_right: &dyn Fn() -> bool = &|| can_go_back;
         let just_started = (now - clock.up_since < JUST_STARTED).then_some(is_right);
         let last = clock.told.map(|(then, told)| (Duration::from_millis(now - then), told));
-        let time = steady::time_us(last, Timestamp(wall), seen, just_started);
+        let time = monotonic::time_us(last, Timestamp(wall), seen, just_started);
         clock.told = Some((now, time));
         Reading::Steady(Timestamp(time / 1_000))
     }

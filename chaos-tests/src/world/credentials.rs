@@ -6,9 +6,9 @@
 
 use super::machine::{Power, Up};
 use super::{Event, M, Planted, World};
-use rswarm_control::authority::{self, NextRoot};
 use rswarm_control::level;
 use rswarm_control::model::{Cluster, JoinTokens, Secret};
+use rswarm_control::root_ca::{self, NextRoot};
 use rswarm_control::{NodeId, Timestamp};
 use std::ops::Range;
 use std::time::Duration;
@@ -255,7 +255,7 @@ impl World {
     pub(super) fn renew_in_time(&mut self, m: M, soonest: u64) {
         let machine = &self.machines[m];
         let Some(own) = machine.credentials.as_ref() else { return };
-        let due = authority::renewal_due(&own.valid, own.serial % 1000, Timestamp(self.wall(m)));
+        let due = root_ca::renewal_due(&own.valid, own.serial % 1000, Timestamp(self.wall(m)));
         // A later renewal needs no event: by then the world has ended, or has stood still and its daemons
         // restart.
         if due < Duration::from_secs(3600) {

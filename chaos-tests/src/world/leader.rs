@@ -7,12 +7,12 @@ use super::machine::{Down, Up};
 use super::orders::Step;
 use super::{Event, M, Planted, World};
 use crate::invariants;
-use rswarm_control::admission::{self, Answer, Refused, Request, Session};
+use rswarm_control::admission::{self, Answer, Rejection, Request, Session};
 use rswarm_control::assignment::Assignment;
 use rswarm_control::endpoints::{self, Table};
 use rswarm_control::model::{Description, Desired, Health, NodeStatus, Observed, Role};
 use rswarm_control::{Change, Heartbeats, NewTask, NodeId, Proposal, Report, State, TaskId, Timestamp};
-use rswarm_control::{ControlLoop, authority, tick};
+use rswarm_control::{ControlLoop, root_ca, tick};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -342,7 +342,7 @@ impl World {
             }
             // A leader that was replaced without noticing may not know a node that has joined since: only a
             // node that was removed is told so.
-            Err(Refused::Denied(_)) if replica.state.removed_at(node).is_some() => {
+            Err(Rejection::Denied(_)) if replica.state.removed_at(node).is_some() => {
                 self.send_down(stream, Down::Removed);
             }
             Ok(_) | Err(_) => self.hang_up(stream),
@@ -441,7 +441,7 @@ impl World {
         };
         let output = leadership.sessions.get(&node).and_then(|served| served.papers.as_ref());
         let Some((trusts, issuer)) = output else { return };
-        if let Some(note) = authority::note(&replica.state, node, trusts, issuer) {
+        if let Some(note) = root_ca::note(&replica.state, node, trusts, issuer) {
             let at = clock.after(&replica.state);
             self.propose(m, Proposal { changes: vec![note], at }, Ticket::Papers { node });
         }

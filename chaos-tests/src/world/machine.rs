@@ -442,7 +442,9 @@ impl World {
         }
         match self.machines[m].agent.link {
             Link::Looking => {}
-            Link::Opening { since, .. } if self.now - since > SESSION_OPEN_TIMEOUT => self.session_over(m, true),
+            Link::Opening { since, .. } if self.now - since > SESSION_OPEN_TIMEOUT => {
+                self.session_over(m, true)
+            }
             Link::Opening { .. } => {}
             Link::Open { heard, .. } if self.now - heard > LEADER_TIMEOUT => self.session_over(m, true),
             Link::Open { stream, .. } => {

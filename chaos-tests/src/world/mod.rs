@@ -34,7 +34,7 @@ use machine::{Done, Machine, Power};
 use rng::Rng;
 use rswarm_control::model::{Desired, NodeStatus, Observed};
 use rswarm_control::worker::Observation;
-use rswarm_control::{NodeId, ServiceId, TaskId, authority};
+use rswarm_control::{NodeId, ServiceId, TaskId, root_ca};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -619,7 +619,7 @@ impl World {
         if let Some(words) = self.uncertified() {
             return Some((invariants::HOSTS_ARE_CERTIFIED, words));
         }
-        if let Some(progress) = authority::progress(&self.log.truth) {
+        if let Some(progress) = root_ca::progress(&self.log.truth) {
             return Some((invariants::COMES_TO_REST, format!("the root is being rotated: {progress:?}")));
         }
         // A task that waits for a node may have a restart delay as well.

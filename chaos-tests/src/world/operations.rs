@@ -9,7 +9,7 @@ use super::{Event, M, World};
 use crate::invariants;
 use rswarm_control::admission::{NetworkSpec, NodeUpdate, Request};
 use rswarm_control::model::{Availability, Node, NodeStatus, Role};
-use rswarm_control::{NodeId, authority, level, membership};
+use rswarm_control::{NodeId, level, membership, root_ca};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -229,7 +229,7 @@ impl World {
             return false;
         }
         match begun.step {
-            Step::Rotate => authority::progress(state).is_none(),
+            Step::Rotate => root_ca::progress(state).is_none(),
             Step::Upgrade(m) | Step::Reboot(m) => self.is_back(m, begun.entries),
             Step::Role(..) => {
                 let seats = membership::raft_membership(state);

@@ -277,7 +277,7 @@ fn imported(state: &State) -> Vec<(String, Step)> {
 
 fn admit(state: &State, request: &Request, at: Timestamp) -> Result<(Vec<Change>, Answer), OrderError> {
     let refused =
-        |refused: admission::Refused| OrderError { words: refused.to_string(), ..OrderError::default() };
+        |refused: admission::Rejection| OrderError { words: refused.to_string(), ..OrderError::default() };
     admission::admit(state, request, at).map_err(refused)
 }
 

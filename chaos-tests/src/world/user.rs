@@ -4,7 +4,7 @@ use super::leader::Ticket;
 use super::machine::{Image, Machine, Power};
 use super::{Event, M, Planted, World};
 use crate::invariants;
-use rswarm_control::admission::{self, Answer, Init, Join, NetworkSpec, NodeUpdate, Refused, Request};
+use rswarm_control::admission::{self, Answer, Init, Join, NetworkSpec, NodeUpdate, Rejection, Request};
 use rswarm_control::model::{
     Availability, Condition, Constraint, ContainerSpec, Dependencies, EndpointSpec, FailureAction,
     HTTP_LABEL, HttpRoute, JoinTokens, Labels, Mode, OnNodeLoss, PortMode, PortSpec, Probe, Protocol,
@@ -156,7 +156,7 @@ impl World {
             Err(refused) => {
                 self.note(|| format!("refused: {refused}"));
                 match refused {
-                    Refused::Conflict(_) => self.after(100, Event::Ask { request: number }),
+                    Rejection::Conflict(_) => self.after(100, Event::Ask { request: number }),
                     _ => drop(self.requests.remove(&number)),
                 }
             }

@@ -7,7 +7,7 @@ use super::world::member;
 use rswarm_chaos::history::Act;
 use rswarm_raft::memory::Network;
 use rswarm_raft::sim::arm;
-use rswarm_raft::{ClusterTag, Config, Frozen, Incarnation, Log, RaftId, begin_with, force_new_cluster};
+use rswarm_raft::{ClusterEpoch, ClusterTag, Config, Frozen, Log, RaftId, begin_with, force_new_cluster};
 use std::cell::Cell;
 use std::io::{self, Write};
 use std::path::Path;
@@ -36,9 +36,9 @@ pub fn survives(point: &str) -> Result<(), String> {
         strike();
         let begun = force_new_cluster(&config(root.path()), &member(1), 7);
         let life = runtime.block_on(lead(root.path(), WRITES))?;
-        let new = Incarnation::FIRST.next(7);
+        let new = ClusterEpoch::FIRST.next(7);
         let fits = match point {
-            "force.begin" => life == Incarnation::FIRST,
+            "force.begin" => life == ClusterEpoch::FIRST,
             _ => life == new,
         };
         let again =
@@ -82,7 +82,7 @@ fn config(dir: &Path) -> Config {
 }
 
 /// Starts the manager, lets it write up to `count`, and stops it; returns its incarnation.
-async fn lead(dir: &Path, count: u64) -> Result<Incarnation, String> {
+async fn lead(dir: &Path, count: u64) -> Result<ClusterEpoch, String> {
     let (registers, view): (_, View) = Registers::new(Record::new(), false);
     let network = Network::new();
     let log = Log::open(config(dir), registers, network.transport(RaftId(1))).await;

@@ -39,7 +39,7 @@ fn machines_reach_each_other_and_lose_data_that_was_not_on_disk() -> Result<()> 
     ensure!(n2.exec(&["no-such-program"])?.code == 127);
     ensure!(n2.rswarm(&["no-such-verb"])?.code == 1);
     let late = n2.exec_within(&["rswarm", "answer", "7001"], Duration::from_millis(500)).unwrap_err();
-    ensure!(late.to_string().contains("did not end"), "{late}");
+    ensure!(late.to_string().contains("did not exit"), "{late}");
     // The client is gone, and so is its command.
     n2.rswarm(&["keep", "/var/lib/other", "x", "if-free", "7001"])?.ok()?;
 

@@ -1000,8 +1000,8 @@ fn a_task_is_attached_to_copied_from_and_retuned_where_it_runs() {
             Ok((ran.code == 0).then_some(ran.stdout))
         })?;
         ensure!(back.contains("hello"), "{back}");
-        cluster.refuses(asked, &["cp", "/tmp/one", &format!("{}:/two", task.id)], "does not run")?;
-        cluster.refuses(asked, &["attach", &task.id], "does not run")?;
+        cluster.refuses(asked, &["cp", "/tmp/one", &format!("{}:/two", task.id)], "is not running")?;
+        cluster.refuses(asked, &["attach", &task.id], "is not running")?;
         Ok(())
     });
 }
@@ -1062,7 +1062,7 @@ fn the_root_is_replaced_and_no_node_is_lost() {
         cluster.lab.daemon_start("n4")?;
         eventually("n4 says that it was left behind", 20, || {
             let status = cluster.ok("n4", &["status"])?;
-            ensure!(status.contains("root certificate was replaced"), "{status}");
+            ensure!(status.contains("root certificate was rotated"), "{status}");
             Ok(status.contains("rswarm leave --force"))
         })?;
         ensure!(
@@ -1170,8 +1170,8 @@ fn a_cluster_of_two_versions_works_rises_with_its_last_manager_and_takes_no_olde
         }
 
         let refused = as_before(3, &join)?;
-        let now = format!("gone on to level {}", rswarm_control::level::LATEST);
-        let words = ["n4 runs rswarm", "up to level 1", &now];
+        let now = format!("cluster is at feature level {}", rswarm_control::level::LATEST);
+        let words = ["n4 runs rswarm", "supports feature level 1", &now];
         let told = words.iter().all(|words| refused.stderr.contains(words));
         ensure!(refused.code == 1 && told, "{}", refused.stderr);
         for (node, state) in nodes.iter().zip(&state).take(3) {

@@ -52,10 +52,12 @@ services:
         let missing = cluster.state("n1").join("missing");
         let file = FILE.replace("@MISSING", &missing.display().to_string());
         let deployed = up(cluster, "n1", "shop", &file, &[])?;
-        ensure!(missing.is_dir() && deployed.stderr.contains("does not exist here"), "{deployed:?}");
+        ensure!(missing.is_dir() && deployed.stderr.contains("does not exist locally"), "{deployed:?}");
         let notes: Vec<&str> = deployed.stderr.lines().filter(|line| line.starts_with("Note:")).collect();
         ensure!(
-            deployed.code == 0 && notes.len() == 1 && notes[0].contains("no log driver `syslog`"),
+            deployed.code == 0
+                && notes.len() == 1
+                && notes[0].contains("log driver `syslog` is not supported"),
             "{deployed:?}"
         );
         let (plain, host) = (process(cluster, "shop_plain")?, process(cluster, "shop_host")?);

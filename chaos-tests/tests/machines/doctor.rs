@@ -22,7 +22,7 @@ fn the_doctor_finds_a_cut_link_and_one_that_loses_packets() {
         cluster.create("n1", "web", &["--replicas", "3", "--publish", "8080:80", "--detach"])?;
         cluster.runs("n1", "web", 3, 20)?;
         eventually("nothing is in the way", 20, || {
-            Ok(cluster.ok("n1", &["network", "doctor"])?.contains("Nothing is in the way."))
+            Ok(cluster.ok("n1", &["network", "doctor"])?.contains("No problems found"))
         })?;
         let text = cluster.ok("n1", &["network", "doctor"])?;
         ensure!(text.contains("FROM \\ TO") && text.contains(" ms"), "{text}");
@@ -44,7 +44,7 @@ fn the_doctor_finds_a_cut_link_and_one_that_loses_packets() {
         cluster.lab.cut("n3", "n2")?;
         eventually("the cut is named, with what is not to blame", 20, || {
             let told = trouble(cluster, "n2", "n3")?.unwrap_or_default();
-            Ok(told.contains("though the node answers the managers by TCP"))
+            Ok(told.contains("although the node responds to the managers over TCP"))
         })?;
         ensure!(trouble(cluster, "n1", "n2")?.as_deref() == Some(""), "this link is whole");
         cluster.lab.heal()?;
@@ -57,7 +57,7 @@ fn the_doctor_finds_a_cut_link_and_one_that_loses_packets() {
         cluster.lab.link("n1", "n2", Link { loss: 1_000, ..Link::default() })?;
         eventually("one lost packet in ten is told", 20, || {
             let told = trouble(cluster, "n1", "n2")?;
-            ensure!(told.as_ref().is_some_and(|told| told.starts_with("packets are lost")), "{told:?}");
+            ensure!(told.as_ref().is_some_and(|told| told.starts_with("packet loss")), "{told:?}");
             Ok(true)
         })?;
         Ok(())

@@ -29,7 +29,7 @@ fn a_cluster_explains_its_tasks_lists_events_and_applies_plans() {
 
         // The reason for a task's node, and the task's history, from a manager that may not lead.
         let told = explained(cluster, "n2", &["web.1"])?;
-        has(told["Summary"].as_str().unwrap_or_default(), &["runs on n"])?;
+        has(told["Summary"].as_str().unwrap_or_default(), &["is running on n"])?;
         ensure!(told["Placement"]["Rank"] == 1 && told["Placement"]["Of"] == 3, "{told}");
         let history = told["History"].as_array().context("a history")?;
         let whats: Vec<&str> = history.iter().filter_map(|past| past["What"].as_str()).collect();
@@ -38,7 +38,7 @@ fn a_cluster_explains_its_tasks_lists_events_and_applies_plans() {
         let text = cluster.ok("n1", &["why", "web.1"])?;
         has(
             &text,
-            &["Task web.1 runs on n", "Placement, were it chosen now", "History", "for revision 1 by "],
+            &["Task web.1 is running on n", "Placement if scheduled now", "History", "for revision 1 by "],
         )?;
 
         // The reason why a task waits: every filter that refused, and the nearest miss.
@@ -46,10 +46,13 @@ fn a_cluster_explains_its_tasks_lists_events_and_applies_plans() {
         cluster.create("n1", "big", &big)?;
         eventually("the task says why it waits", 10, || {
             let text = cluster.ok("n1", &["why", "big.1"])?;
-            let refused =
-                ["waits for a suitable node", "does not hold on 1 node", "insufficient memory on 2 nodes"];
+            let refused = [
+                "is waiting for a suitable node",
+                "does not hold on 1 node",
+                "insufficient memory on 2 nodes",
+            ];
             has(&text, &refused)?;
-            has(&text, &["nearest: n", "lacks "])?;
+            has(&text, &["closest match: n", "lacks "])?;
             Ok(true)
         })?;
         cluster.ok("n1", &["service", "rm", "big"])?;
@@ -68,13 +71,13 @@ fn a_cluster_explains_its_tasks_lists_events_and_applies_plans() {
             &cluster.ok("n1", &["events", "--filter", "type=service"])?,
             &["service create", "name=big", "service remove"],
         )?;
-        has(&cluster.refused("n3", &["events"])?, &["is a worker", "ask on a manager"])?;
+        has(&cluster.refused("n3", &["events"])?, &["is a worker", "run the command on a manager"])?;
 
         // A dry run shows a change and makes none of it.
         let told = cluster.ok("n1", &["service", "scale", "--dry-run", "web=3"])?;
         has(
             &told,
-            &["deploy.replicas: 2 → 3", "web.3", "starts", "2 tasks stay as they are", "Nothing was changed"],
+            &["deploy.replicas: 2 → 3", "web.3", "starts", "2 tasks stay unchanged", "Nothing was changed"],
         )?;
         ensure!(cluster.runs("n1", "web", 2, 5)?.len() == 2);
 
@@ -96,7 +99,7 @@ fn a_cluster_explains_its_tasks_lists_events_and_applies_plans() {
         cluster.ok("n1", &["node", "update", "--plan-out", path, "--availability", "drain", "n3"])?;
         cluster.ok("n1", &["service", "scale", "--detach", "web=4"])?;
         let refused = cluster.refused("n1", &["service", "apply-plan", path])?;
-        has(&refused, &["the plan no longer holds: ", "--dry-run"])?;
+        has(&refused, &["the plan is out of date: ", "--dry-run"])?;
         ensure!(cluster.of_node("n1", "n3", "Availability")? == "Active");
         Ok(())
     });

@@ -37,7 +37,7 @@ fn a_job_runs_to_its_end_and_a_global_service_is_everywhere() {
         becomes(cluster, "agent", "global 2/2", 10)?;
         cluster.ok("n1", &["node", "update", "--availability", "active", "n3"])?;
         becomes(cluster, "agent", "global 3/3", 10)?;
-        cluster.refuses("n1", &["service", "scale", "agent=5"], "it is global")?;
+        cluster.refuses("n1", &["service", "scale", "agent=5"], "is global and cannot be scaled")?;
 
         // The command returns when all tasks have completed; with `--force`, they run again.
         let job = ["service", "create", "--name", "pack", "--mode", "replicated-job", "--replicas", "3"];
@@ -54,7 +54,7 @@ fn a_job_runs_to_its_end_and_a_global_service_is_everywhere() {
         let fails = ["--name", "bad", "--mode", "global-job", "--restart-condition", "none"];
         let words = [&["service", "create"][..], &fails, &["rswarm/demo", "--fail-at-start"]].concat();
         let ran = cluster.rswarm("n1", &words)?;
-        ensure!(ran.code == 3 && ran.stderr.contains("does not complete"), "{}: {}", ran.code, ran.stderr);
+        ensure!(ran.code == 3 && ran.stderr.contains("failed to complete"), "{}: {}", ran.code, ran.stderr);
         Ok(())
     });
 }

@@ -49,8 +49,8 @@ fn a_killed_task_has_failed_and_is_replaced() {
             Ok(tasks.iter().any(|task| task.id != first.id && task.runs()))
         })?;
 
-        cluster.refuses("n1", &["kill", "--signal", "NOTHING", "web.1"], "no such signal")?;
-        cluster.refuses("n1", &["kill", &first.id], "does not run")?;
+        cluster.refuses("n1", &["kill", "--signal", "NOTHING", "web.1"], "invalid signal")?;
+        cluster.refuses("n1", &["kill", &first.id], "is not running")?;
         Ok(())
     });
 }

@@ -63,8 +63,8 @@ fn a_cluster_that_was_lost_as_a_whole_is_made_again_from_its_backup_on_another_m
         fs::write(&other, format!("RSWKEY-1-{:0>50}", "1"))?;
         let newer = concat!(env!("CARGO_MANIFEST_DIR"), "/../proto/tests/data/backups/newer-version.backup");
         for (file, key, words) in [
-            (cut.as_str(), key.as_str(), "cut short"),
-            (&file, &other, "recovery key is not that of this backup"),
+            (cut.as_str(), key.as_str(), "is truncated"),
+            (&file, &other, "wrong recovery key for this backup"),
             (newer, &key, "written by rswarm 999.1.0"),
         ] {
             let refused = cluster.refused("n4", &["restore", file, "--recovery-key-file", key])?;
@@ -75,7 +75,7 @@ fn a_cluster_that_was_lost_as_a_whole_is_made_again_from_its_backup_on_another_m
         }
 
         let said = cluster.ok("n4", &restore)?;
-        ensure!(said.contains("as incarnation ") && said.contains("its only manager"), "{said}");
+        ensure!(said.contains("in epoch ") && said.contains("its only manager"), "{said}");
         ensure!(cluster.services("n4")? == ["last", "web"], "it is as it was then: {said}");
         // The image has to be made again.
         eventually("the service runs again", 90, || {
@@ -97,7 +97,7 @@ fn a_cluster_that_was_lost_as_a_whole_is_made_again_from_its_backup_on_another_m
         cluster.refused("n2", &["service", "create", "--detach", "rswarm/demo"])?;
         let said = cluster.ok("n2", &["rejoin", &address])?;
         ensure!(said.contains("as a manager"), "{said}");
-        cluster.refuses("n2", &["rejoin", "nonsense"], "not the address of a manager")?;
+        cluster.refuses("n2", &["rejoin", "nonsense"], "invalid manager address")?;
         eventually("three managers vote", 20, || {
             Ok(cluster.ok("n2", &["status"])?.contains("3 of 3 managers"))
         })?;

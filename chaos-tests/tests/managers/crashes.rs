@@ -222,7 +222,7 @@ fn stale_reads_work_without_a_quorum_and_show_their_age() {
         ] {
             cluster.ok("n3", &[&["--stale"], words].concat())?;
         }
-        cluster.refuses("n3", &["--stale", "service", "rm", "before"], "--stale is for")?;
+        cluster.refuses("n3", &["--stale", "service", "rm", "before"], "--stale only applies to")?;
         Ok(())
     });
 }

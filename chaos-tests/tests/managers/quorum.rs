@@ -38,14 +38,14 @@ fn a_survivor_goes_on_alone_and_the_old_managers_rejoin_it() {
             let status = cluster.ok("n4", &["status"])?;
             let missing = ["n2", "n3"].map(|node| cluster.address(node));
             for address in missing {
-                let words = format!("manager {}:2377 has not answered", address?);
+                let words = format!("manager {}:2377 has not responded", address?);
                 ensure!(status.contains(&words), "{words} is not in: {status}");
             }
             ensure!(status.contains("LOST") && status.contains("--force-new-cluster"), "{status}");
             Ok(true)
         })?;
         let said = cluster.ok("n1", &["init", "--force-new-cluster"])?;
-        ensure!(said.contains("incarnation 2") && said.contains("rswarm rejoin"), "{said}");
+        ensure!(said.contains("epoch 2") && said.contains("rswarm rejoin"), "{said}");
         cluster.write("n1", "after")?;
         ensure!(container(&own.id)? == process, "what ran on the survivor runs on");
         eventually("the tasks of the lost nodes run on the survivor", 30, || {
@@ -61,7 +61,7 @@ fn a_survivor_goes_on_alone_and_the_old_managers_rejoin_it() {
         for node in ["n2", "n3"] {
             eventually(&format!("{node} says that it is outdated"), 20, || {
                 let status = cluster.ok(node, &["status"])?;
-                ensure!(status.contains("incarnation 2") && status.contains("rswarm rejoin"), "{status}");
+                ensure!(status.contains("epoch 2") && status.contains("rswarm rejoin"), "{status}");
                 Ok(true)
             })?;
             cluster.refuses(node, &["service", "create", "--detach", "rswarm/demo"], "rswarm rejoin")?;
@@ -146,7 +146,7 @@ fn a_manager_with_a_damaged_or_wiped_log_is_made_whole_by_the_others() {
         let process = container(&own.id)?;
         let raft = cluster.state(victim).join("raft");
 
-        for (how, service) in [("is damaged", "damaged"), ("is gone", "gone")] {
+        for (how, service) in [("is corrupt", "damaged"), ("is missing", "gone")] {
             let seat = fs::read_to_string(cluster.state(victim).join("raft.seat"))?;
             cluster.lab.daemon_kill(victim)?;
             match service {

@@ -37,7 +37,7 @@ impl Create {
             template: template_driver.is_some(),
             payload: client.add_payload(bytes.into()).await.with_context(what)?,
         };
-        let created = client.control.create_content(request).await.answered();
+        let created = client.control.create_content(request).await.into_message();
         writeln!(cx.out, "{}", created.with_context(what)?.id)?;
         Ok(())
     }

@@ -30,7 +30,7 @@ pub async fn remove(client: &mut Client, registry: &str) -> Result<bool> {
     if known {
         let (kind, content) = (pb::ContentKind::from(KIND).into(), registry.to_owned());
         let request = pb::RemoveContentRequest { kind, content };
-        client.control.remove_content(request).await.answered()?;
+        client.control.remove_content(request).await.into_message()?;
     }
     Ok(known)
 }

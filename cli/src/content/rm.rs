@@ -19,7 +19,7 @@ impl Rm {
         cx.each(&self.contents, async |cx, name| {
             let kind_of = pb::ContentKind::from(kind).into();
             let request = pb::RemoveContentRequest { kind: kind_of, content: name.to_owned() };
-            let removed = client.control.remove_content(request).await.answered();
+            let removed = client.control.remove_content(request).await.into_message();
             removed.with_context(|| format!("cannot remove {kind} `{name}`"))?;
             Ok(writeln!(cx.out, "{name}")?)
         })

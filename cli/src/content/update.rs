@@ -77,7 +77,7 @@ impl Update {
         if dry.is_enabled() {
             return dry.rehearse(cx, &mut client, What::UpdateContent(request)).await.with_context(what);
         }
-        let updated = client.control.update_content(request).await.answered().with_context(what)?;
+        let updated = client.control.update_content(request).await.into_message().with_context(what)?;
         if let Some(declaration) = before.declaration.filter(|_| file.is_some() && updated.changed) {
             cx.warn(&[format!(
                 "{kind} {name} belongs to stack {}; this value lasts only until the stack's file for it \

@@ -1,7 +1,7 @@
 //! CPU and memory usage over the last hour, as sparklines.
 
 use crate::output::units::memory;
-use crate::picture::UsageSeries;
+use crate::view_model::UsageSeries;
 
 /// The number of samples per character, so that an hour fits on a narrow screen.
 const SAMPLES_PER_BAR: usize = 5;
@@ -47,7 +47,8 @@ mod tests {
         let mut milli_cpus = vec![Some(0); 7];
         milli_cpus.extend([None; 5]);
         milli_cpus.extend([Some(500), Some(1000), Some(0), Some(0), Some(250)]);
-        let used = UsageSeries { id: "t1".into(), milli_cpus, memory_kib: vec![None], ..UsageSeries::default() };
+        let used =
+            UsageSeries { id: "t1".into(), milli_cpus, memory_kib: vec![None], ..UsageSeries::default() };
         let lines = charts(&[used], |id| if id == "t1" { "web.1" } else { "" });
         assert_eq!(lines, ["web.1: 0.25 CPUs now, peak 1.00 CPUs", "▁▁ █", ""]);
         assert_eq!(charts(&[], |_| ""), ["No usage data yet."]);

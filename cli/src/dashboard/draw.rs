@@ -4,7 +4,7 @@ use super::rows::{List, Row};
 use super::state::{State, Typing};
 use crate::output::table::align;
 use crate::output::units::rough;
-use crate::picture::{DisplayStatus, Snapshot};
+use crate::view_model::{DisplayStatus, Snapshot};
 use std::time::Duration;
 
 /// Lines that are not rows: the cluster, the lists, the columns, and the last line.
@@ -40,7 +40,9 @@ pub(super) fn draw(
     match &state.text {
         Some(text) => {
             lines.push(line(text.heading(), Style::Bold));
-            lines.extend(text.rows(width, available).into_iter().map(|text| Line { text, style: Style::Plain }));
+            lines.extend(
+                text.rows(width, available).into_iter().map(|text| Line { text, style: Style::Plain }),
+            );
         }
         None => {
             let selected = state.selected_index(rows);
@@ -77,7 +79,10 @@ fn header(snapshot: &Snapshot, now_ms: u64) -> (String, DisplayStatus) {
         ("Loading…".to_owned(), DisplayStatus::Busy)
     } else if cluster.leaderless_since_ms != 0 {
         let since = Duration::from_millis(now_ms.saturating_sub(cluster.leaderless_since_ms));
-        (format!("No leader for {}: the cluster is read-only", rough(since).to_lowercase()), DisplayStatus::Bad)
+        (
+            format!("No leader for {}: the cluster is read-only", rough(since).to_lowercase()),
+            DisplayStatus::Bad,
+        )
     } else if cluster.behind_s != 0 {
         (format!("Data is {} s old", cluster.behind_s), DisplayStatus::Waiting)
     } else {

@@ -2,7 +2,7 @@
 
 use super::charts::charts;
 use crate::output::units::now_ms;
-use crate::picture::{Events, TaskCache, Snapshot, Task, history};
+use crate::view_model::{Events, Snapshot, Task, TaskCache, history};
 use crate::{pb, refused, why};
 use futures_util::StreamExt as _;
 use rswarm_client::{Ages, Client};

@@ -16,8 +16,8 @@ mod tests;
 mod text;
 
 use crate::output::units::now_ms;
-use crate::picture::{Responses, Snapshot};
 use crate::task::exec::window;
+use crate::view_model::{Responses, Snapshot};
 use crate::{Context, Failure};
 use anyhow::{Context as _, Result};
 use draw::{FRAME, draw};

@@ -2,7 +2,7 @@
 
 use crate::output::natural;
 use crate::output::units::{cpus, memory, rough};
-use crate::picture::{Event, DisplayStatus, Snapshot, Problem};
+use crate::view_model::{DisplayStatus, Event, Problem, Snapshot};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::time::Duration;

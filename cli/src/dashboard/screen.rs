@@ -1,8 +1,8 @@
 //! The terminal. Only lines that have changed are written, so a quiet cluster sends nothing over a slow connection.
 
 use super::draw::{Line, Style};
-use crate::picture::DisplayStatus;
 use crate::task::exec::Raw;
+use crate::view_model::DisplayStatus;
 use std::fmt::Write as _;
 use std::io::{self, Write};
 

@@ -3,7 +3,7 @@
 use super::keys::Key;
 use super::rows::{List, Row, rows};
 use super::text::Text;
-use crate::picture::{DisplayStatus, Snapshot};
+use crate::view_model::{DisplayStatus, Snapshot};
 
 pub(super) const HELP: &str = "\
 1 2 3 4 5    problems, services, tasks, nodes, events; also `:tasks` and so on
@@ -64,7 +64,8 @@ impl State {
         let mut rows = rows(self.list, within, snapshot, now_ms);
         let filter = self.filter.to_lowercase();
         rows.retain(|row| {
-            (!self.only_bad || row.mood <= DisplayStatus::Waiting) && row.text.to_lowercase().contains(&filter)
+            (!self.only_bad || row.mood <= DisplayStatus::Waiting)
+                && row.text.to_lowercase().contains(&filter)
         });
         rows
     }

@@ -1,6 +1,6 @@
 use super::keys::Key;
 use super::*;
-use crate::picture::{Cluster, Event, DisplayStatus, Node, Problem, Service, Task};
+use crate::view_model::{Cluster, DisplayStatus, Event, Node, Problem, Service, Task};
 use expect_test::expect;
 
 const NOW: u64 = 1_795_216_027_000;
@@ -58,7 +58,8 @@ fn picture() -> Snapshot {
                 ..Problem::default()
             },
         ],
-        nodes: [("n1".to_owned(), Node { name: "one".into(), mood: DisplayStatus::Good, ..Node::default() })].into(),
+        nodes: [("n1".to_owned(), Node { name: "one".into(), mood: DisplayStatus::Good, ..Node::default() })]
+            .into(),
         services: [
             ("s1".to_owned(), service("web", DisplayStatus::Bad, 2)),
             ("s2".to_owned(), service("db", DisplayStatus::Good, 3)),
@@ -66,8 +67,14 @@ fn picture() -> Snapshot {
         .into(),
         tasks: [
             ("t1".to_owned(), task("web.1", "n1", DisplayStatus::Good, "running", "")),
-            ("t2".to_owned(), task("web.2", "", DisplayStatus::Waiting, "pending", "no suitable\x1b[2J node")),
-            ("t0".to_owned(), Task { is_past: true, ..task("web.1", "n1", DisplayStatus::Ended, "failed", "") }),
+            (
+                "t2".to_owned(),
+                task("web.2", "", DisplayStatus::Waiting, "pending", "no suitable\x1b[2J node"),
+            ),
+            (
+                "t0".to_owned(),
+                Task { is_past: true, ..task("web.1", "n1", DisplayStatus::Ended, "failed", "") },
+            ),
         ]
         .into(),
         events: [((7, 0), event("create")), ((8, 0), event("die"))].into(),

@@ -12,7 +12,7 @@ pub struct Ca {}
 impl Ca {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        let root = client.control.get_internal_ca(pb::GetInternalCaRequest {}).await.answered()?;
+        let root = client.control.get_internal_ca(pb::GetInternalCaRequest {}).await.into_message()?;
         cx.print(&root.cert_pem)?;
         let http = super::cluster(&mut client).await?.http.unwrap_or_default();
         if http.internal_ca() == pb::InternalCa::Unspecified {

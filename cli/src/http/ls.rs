@@ -55,7 +55,7 @@ pub(super) async fn routes(
     client: &mut Client,
     request: pb::ListRoutesRequest,
 ) -> Result<pb::ListRoutesResponse> {
-    Ok(client.control.list_routes(request).await.answered()?)
+    Ok(client.control.list_routes(request).await.into_message()?)
 }
 
 /// The routes that labels would publish.

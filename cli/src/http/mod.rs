@@ -36,7 +36,7 @@ group! {
 /// The cluster with its settings.
 async fn cluster(client: &mut Client) -> Result<pb::GetClusterResponse> {
     let cluster = client.control.get_cluster(pb::GetClusterRequest {}).await;
-    Ok(cluster.answered()?)
+    Ok(cluster.into_message()?)
 }
 
 async fn services(client: &mut Client) -> Result<Vec<Service>> {

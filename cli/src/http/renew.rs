@@ -30,7 +30,7 @@ impl Renew {
         let mut client = cx.client().await?;
         let host = self.host.unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
         let started =
-            client.control.renew_certificates(pb::RenewCertificatesRequest { host }).await.answered()?;
+            client.control.renew_certificates(pb::RenewCertificatesRequest { host }).await.into_message()?;
         let (mut waiting, mut failures) = (started.hosts, started.refusals);
         if waiting.is_empty() && failures.is_empty() {
             writeln!(

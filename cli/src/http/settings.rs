@@ -5,7 +5,12 @@ use anyhow::{Context as _, Result};
 
 /// Sends an update and verifies that it took effect: an older leader ignores these settings but still reports success.
 pub(super) async fn change(client: &mut Client, wanted: pb::UpdateClusterRequest) -> Result<()> {
-    client.control.update_cluster(wanted.clone()).await.answered().context("cannot update the cluster")?;
+    client
+        .control
+        .update_cluster(wanted.clone())
+        .await
+        .into_message()
+        .context("cannot update the cluster")?;
     if !has(&super::cluster(client).await?, &wanted) {
         let failure = Failure::failed("the leader runs an older version that does not support this setting");
         return Err(failure.help("upgrade all managers first").into());

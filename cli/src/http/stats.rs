@@ -72,7 +72,7 @@ impl Stats {
 /// Totals across all nodes, and warnings about unresponsive nodes.
 async fn ask(client: &mut Client) -> Result<(TotalsByRevision, Vec<String>)> {
     let ask = Some(pb::UseRequest { http: true, ..Default::default() });
-    let nodes = client.insight.usage(pb::UsageRequest { nodes: Vec::new(), ask }).await.answered()?.nodes;
+    let nodes = client.insight.usage(pb::UsageRequest { nodes: Vec::new(), ask }).await.into_message()?.nodes;
     let (mut sums, mut warnings) = (TotalsByRevision::new(), Vec::new());
     for pb::NodeUsage { node, trouble, r#use } in nodes {
         match r#use.and_then(|all| all.http) {

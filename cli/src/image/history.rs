@@ -58,7 +58,7 @@ struct Step {
 impl History {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let request = pb::InspectImagesRequest { names: vec![self.image] };
-        let details = cx.client().await?.local.inspect_images(request).await.answered()?.images;
+        let details = cx.client().await?.local.inspect_images(request).await.into_message()?.images;
         let options = Options { quiet: self.quiet, format: self.format, ..Options::default() };
         for image in &details {
             let rows = rows(image, self.no_trunc, units::now_ms())?;

@@ -18,7 +18,7 @@ pub struct Inspect {
 impl Inspect {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let request = pb::InspectImagesRequest { names: self.images };
-        let details = cx.client().await?.local.inspect_images(request).await.answered()?.images;
+        let details = cx.client().await?.local.inspect_images(request).await.into_message()?.images;
         let views: Vec<_> = details.iter().map(view::image::details).collect::<Result<_>>()?;
         cx.print(&inspect::print(&views, self.format.as_deref())?)
     }

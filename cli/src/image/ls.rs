@@ -55,7 +55,8 @@ impl Ls {
         }
         filter::known(&self.options.filters, &["reference", "dangling"])?;
         filter::truth(&self.options.filters, "dangling")?;
-        let images = cx.client().await?.local.list_images(pb::ListImagesRequest {}).await.answered()?.images;
+        let images =
+            cx.client().await?.local.list_images(pb::ListImagesRequest {}).await.into_message()?.images;
         cx.print(&render(&images, self.no_trunc, units::now_ms(), &self.options)?)
     }
 }

@@ -37,7 +37,7 @@ impl Prune {
         }
         let request = pb::PruneImagesRequest { all: self.all, before_ms, labels, ..Default::default() };
         let pruned =
-            cx.client().await?.local.prune_images(request).await.answered().context("cannot prune")?;
+            cx.client().await?.local.prune_images(request).await.into_message().context("cannot prune")?;
         if !pruned.deleted.is_empty() {
             writeln!(cx.out, "Deleted Images:")?;
             for name in &pruned.untagged {

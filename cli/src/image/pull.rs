@@ -29,12 +29,13 @@ impl Pull {
             platform: self.platform.as_ref().map(ToString::to_string).unwrap_or_default(),
             ..Default::default()
         };
-        let mut stream = cx.client().await?.local.pull_image(request).await.answered().with_context(what)?;
+        let mut stream =
+            cx.client().await?.local.pull_image(request).await.into_message().with_context(what)?;
         let mut progress = cx.progress();
         let mut layers: Vec<pb::ImageProgress> = Vec::new();
         let mut last = None;
         // Errors of the registry name the image themselves.
-        while let Some(message) = stream.message().await.answered()? {
+        while let Some(message) = stream.message().await.into_message()? {
             if !message.digest.is_empty() {
                 last = Some(message.clone());
             }

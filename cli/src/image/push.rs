@@ -44,7 +44,7 @@ impl Push {
 
 /// All names in a repository on this node.
 async fn tags(cx: &Context, repository: &str) -> Result<Vec<String>> {
-    let images = cx.client().await?.local.list_images(pb::ListImagesRequest {}).await.answered()?.images;
+    let images = cx.client().await?.local.list_images(pb::ListImagesRequest {}).await.into_message()?.images;
     let names = images.into_iter().flat_map(|image| image.references);
     let names: Vec<String> = names.filter(|name| repository_and_tag(name).0 == repository).collect();
     match names.is_empty() {
@@ -55,9 +55,9 @@ async fn tags(cx: &Context, repository: &str) -> Result<Vec<String>> {
 
 async fn push(cx: &mut Context, name: &str, quiet: bool) -> Result<()> {
     let request = pb::PushImageRequest { reference: name.to_owned(), ..Default::default() };
-    let mut stream = cx.client().await?.local.push_image(request).await.answered()?;
+    let mut stream = cx.client().await?.local.push_image(request).await.into_message()?;
     let (mut progress, mut layers) = (cx.progress(), Vec::new());
-    while let Some(message) = stream.message().await.answered()? {
+    while let Some(message) = stream.message().await.into_message()? {
         if message.digest.is_empty() {
             if !quiet {
                 show_layer(cx, &mut progress, &mut layers, message)?;

@@ -20,7 +20,7 @@ impl Rm {
         let mut client = cx.client().await?;
         cx.each(&self.images, async |cx, reference| {
             let request = pb::RemoveImageRequest { reference: reference.to_owned(), force: self.force };
-            let removed = client.local.remove_image(request).await.answered();
+            let removed = client.local.remove_image(request).await.into_message();
             let removed = removed.with_context(|| format!("cannot remove `{reference}`"))?;
             for name in removed.untagged {
                 writeln!(cx.out, "Untagged: {name}")?;

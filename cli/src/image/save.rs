@@ -25,7 +25,7 @@ impl Save {
         }
         let request = pb::SaveImagesRequest { names: self.images };
         let stream = cx.client().await?.local.save_images(request).await;
-        let mut stream = stream.answered().context("cannot save")?;
+        let mut stream = stream.into_message().context("cannot save")?;
         let Some(path) = &self.output else { return copy(&mut stream, cx.out.raw()).await };
         // An older archive of this name stays until the new one is complete.
         let part = temp_path(path);
@@ -48,7 +48,7 @@ fn temp_path(path: &Path) -> PathBuf {
 }
 
 async fn copy(stream: &mut tonic::Streaming<pb::ImageChunk>, out: &mut impl Write) -> Result<()> {
-    while let Some(chunk) = stream.message().await.answered().context("cannot save")? {
+    while let Some(chunk) = stream.message().await.into_message().context("cannot save")? {
         out.write_all(&chunk.data).context("cannot write the archive")?;
     }
     out.flush().context("cannot write the archive")

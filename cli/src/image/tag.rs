@@ -18,7 +18,7 @@ impl Tag {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let Self { source, target } = self;
         let request = pb::TagImageRequest { source: source.clone(), target };
-        let tagged = cx.client().await?.local.tag_image(request).await.answered();
+        let tagged = cx.client().await?.local.tag_image(request).await.into_message();
         tagged.with_context(|| format!("cannot tag `{source}`"))?;
         Ok(())
     }

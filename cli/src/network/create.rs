@@ -56,7 +56,7 @@ impl Create {
             prefix: 0,
             ip_range: String::new(),
         };
-        let created = cx.client().await?.control.create_network(request).await.answered();
+        let created = cx.client().await?.control.create_network(request).await.into_message();
         let created = created.with_context(|| format!("cannot create the network `{}`", self.name))?;
         writeln!(cx.out, "{}", created.id)?;
         Ok(())

@@ -25,7 +25,7 @@ impl Doctor {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         let report = client.insight.doctor(pb::DoctorRequest { throughput: self.throughput }).await;
-        let mut report = report.answered()?;
+        let mut report = report.into_message()?;
         report.nodes.sort_by(|a, b| a.hostname.cmp(&b.hostname).then_with(|| a.node.cmp(&b.node)));
         let text = match self.format {
             Some(format) => {

@@ -25,7 +25,7 @@ impl Rm {
             if self.force && removed.as_ref().is_err_and(|status| status.code() == Code::NotFound) {
                 return Ok(());
             }
-            removed.answered().with_context(|| format!("cannot remove `{network}`"))?;
+            removed.into_message().with_context(|| format!("cannot remove `{network}`"))?;
             Ok(writeln!(cx.out, "{network}")?)
         })
         .await

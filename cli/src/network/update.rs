@@ -27,7 +27,7 @@ impl Update {
             subnet: subnet.unwrap_or_default(),
         };
         let updated = cx.client().await?.control.update_network(request).await;
-        updated.answered().with_context(|| format!("cannot update `{network}`"))?;
+        updated.into_message().with_context(|| format!("cannot update `{network}`"))?;
         writeln!(cx.out, "{network}")?;
         Ok(())
     }

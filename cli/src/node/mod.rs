@@ -128,7 +128,7 @@ async fn set_role(cx: &mut Context, nodes: &[String], role: pb::Role) -> Result<
     cx.each(nodes, async |cx, node| {
         let named = client.node(node).await?;
         let request = pb::UpdateNodeRequest { node: named, role: Some(role.into()), ..Default::default() };
-        let response = client.control.update_node(request).await.answered();
+        let response = client.control.update_node(request).await.into_message();
         let response = response.with_context(|| format!("cannot change the role of `{node}`"))?;
         match response.changed {
             true => writeln!(cx.out, "Node {node} {done}.")?,

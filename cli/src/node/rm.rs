@@ -34,7 +34,7 @@ impl Rm {
             let (force, keep_volumes) = (self.force, self.keep_volumes);
             let request = pb::RemoveNodeRequest { node: client.node(node).await?, force, keep_volumes };
             let removed = client.control.remove_node(request).await;
-            cx.warn(&removed.answered().with_context(|| format!("cannot remove `{node}`"))?.warnings)?;
+            cx.warn(&removed.into_message().with_context(|| format!("cannot remove `{node}`"))?.warnings)?;
             Ok(writeln!(cx.out, "{node}")?)
         })
         .await

@@ -88,7 +88,7 @@ impl Update {
         }
         let drain_preview = if drains { drain_preview(&mut client, &request).await } else { String::new() };
         let updated = client.control.update_node(request).await;
-        updated.answered().with_context(|| format!("cannot update `{}`", self.node))?;
+        updated.into_message().with_context(|| format!("cannot update `{}`", self.node))?;
         if let Some(id) = emptied {
             // A new volume may have been placed there meanwhile.
             empty_node(cx, &mut client, &id).await?;

@@ -1,6 +1,8 @@
 //! Columns of text. A cell ends with a tab. A column is as wide as its widest cell among consecutive lines
 //! that have this column.
 
+use unicode_width::UnicodeWidthStr as _;
+
 const WIDTH_MIN: usize = 10;
 const PADDING: usize = 3;
 
@@ -14,7 +16,7 @@ pub fn align(text: &str) -> String {
         let mut line = 0;
         while line < lines.len() {
             let end = (line..lines.len()).find(|at| widths[*at].len() <= column).unwrap_or(lines.len());
-            let cells = lines[line..end].iter().map(|cells| cells[column].chars().count() + PADDING);
+            let cells = lines[line..end].iter().map(|cells| cells[column].width() + PADDING);
             let width = cells.max().unwrap_or(0).max(WIDTH_MIN);
             for widths in &mut widths[line..end] {
                 widths[column] = width;
@@ -27,7 +29,7 @@ pub fn align(text: &str) -> String {
         for (index, cell) in cells.iter().enumerate() {
             out.push_str(cell);
             if let Some(width) = widths.get(index) {
-                out.extend(std::iter::repeat_n(' ', width - cell.chars().count()));
+                out.extend(std::iter::repeat_n(' ', width - cell.width()));
             }
         }
         out.truncate(out.trim_end_matches(' ').len());
@@ -55,6 +57,11 @@ mod tests {
             222       é                     z
         "]]
         .assert_eq(&align("ID\tNAME\tX\n1\tlong-enough-to-push\ty\n222\té\tz\n"));
+    }
+
+    #[test]
+    fn a_wide_character_takes_two_columns() {
+        assert_eq!(align("日本\ta\nabcd\tb\n"), "日本      a\nabcd      b\n");
     }
 
     #[test]

@@ -22,7 +22,8 @@ impl ApplyPlan {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let plan = dry_run::read(&self.file)?;
         let mut client = cx.client().await?;
-        let response = client.insight.apply_plan(pb::ApplyPlanRequest { plan: plan.into() }).await.answered();
+        let response =
+            client.insight.apply_plan(pb::ApplyPlanRequest { plan: plan.into() }).await.into_message();
         let response = response.with_context(|| format!("cannot apply {}", self.file.display()))?;
         writeln!(cx.out, "{}", response.name)?;
         cx.out.flush()?;

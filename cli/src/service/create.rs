@@ -137,7 +137,7 @@ pub async fn created(
     name: &str,
     request: pb::CreateServiceRequest,
 ) -> Result<pb::CreateServiceResponse> {
-    let created = client.control.create_service(request).await.answered();
+    let created = client.control.create_service(request).await.into_message();
     let created = created.with_context(|| format!("cannot create `{name}`"))?;
     cx.warn(&created.warnings)?;
     Ok(created)

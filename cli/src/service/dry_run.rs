@@ -45,7 +45,7 @@ impl DryRun {
     /// Prints the effects that a request would have.
     pub async fn rehearse(&self, cx: &mut Context, client: &mut Client, what: What) -> Result<()> {
         let request = pb::PlannedRequest { what: Some(what) };
-        let plan = client.insight.rehearse(request).await.answered()?;
+        let plan = client.insight.rehearse(request).await.into_message()?;
         cx.warn(&plan.warnings)?;
         for (action, line) in diff(&plan) {
             let color = match action {

@@ -28,7 +28,7 @@ impl Rebalance {
             let result = self.dry.rehearse(cx, &mut client, What::Rebalance(request)).await;
             return result.context("cannot rebalance");
         }
-        let response = client.control.rebalance(request).await.answered().context("cannot rebalance")?;
+        let response = client.control.rebalance(request).await.into_message().context("cannot rebalance")?;
         if response.services.is_empty() {
             writeln!(cx.out, "All tasks are already balanced.")?;
         }

@@ -131,7 +131,7 @@ pub async fn roll_back(
         let what = || format!("cannot roll back `{name}`");
         return dry.rehearse(cx, &mut client, What::RollbackService(request)).await.with_context(what);
     }
-    let response = client.control.rollback_service(request).await.answered();
+    let response = client.control.rollback_service(request).await.into_message();
     let response = response.with_context(|| format!("cannot roll back `{name}`"))?;
     cx.warn(&response.warnings)?;
     writeln!(cx.out, "{name}")?;
@@ -156,7 +156,7 @@ impl Resume {
 async fn set(cx: &mut Context, name: &str, pause: bool) -> Result<pb::UpdateServiceResponse> {
     let what = if pause { "pause" } else { "resume" };
     let request = pb::PauseUpdateRequest { service: name.to_owned(), pause };
-    let response = cx.client().await?.control.pause_update(request).await.answered();
+    let response = cx.client().await?.control.pause_update(request).await.into_message();
     let response = response.with_context(|| format!("cannot {what} the update of `{name}`"))?;
     writeln!(cx.out, "{name}")?;
     cx.out.flush()?;

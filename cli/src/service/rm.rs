@@ -35,7 +35,7 @@ impl Rm {
             let mut control = control.clone();
             async move {
                 let request = pb::RemoveServiceRequest { service: service.clone(), stop_grace_ns };
-                let removed = control.remove_service(request).await.answered();
+                let removed = control.remove_service(request).await.into_message();
                 (removed.with_context(|| format!("cannot remove `{service}`")), service)
             }
         });

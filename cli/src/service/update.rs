@@ -137,7 +137,7 @@ impl Update {
             return dry.rehearse(cx, &mut client, What::UpdateService(request)).await.with_context(what);
         }
         registry.share(cx, &mut client, &spec).await?;
-        let updated = client.control.update_service(request).await.answered().with_context(what)?;
+        let updated = client.control.update_service(request).await.into_message().with_context(what)?;
         cx.warn(&updated.warnings)?;
         wait.print_notes(cx, &updated.images)?;
         writeln!(cx.out, "{name}")?;
@@ -264,7 +264,7 @@ pub async fn send(
     spec: &ServiceSpec,
 ) -> Result<pb::UpdateServiceResponse> {
     let request = build_request(service, spec);
-    Ok(client.control.update_service(request).await.answered()?)
+    Ok(client.control.update_service(request).await.into_message()?)
 }
 
 /// The request for a new spec.

@@ -87,7 +87,7 @@ mod tests {
             Reading::Done(declared) => declared,
             Reading::Needs(names) => panic!("it needs {names:?}"),
         };
-        let remarks = declared.remarks.iter().filter(|remark| remark.outcome != Outcome::Applied);
+        let remarks = declared.diagnostics.iter().filter(|remark| remark.outcome != Outcome::Applied);
         let remarks: Vec<String> = remarks.map(ToString::to_string).collect();
         assert!(remarks.is_empty(), "{remarks:?}");
         let services: Vec<&str> = declared.services.keys().map(String::as_str).collect();

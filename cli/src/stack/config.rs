@@ -49,7 +49,7 @@ impl Config {
         let mut source = Source::open(&self.files, &self.options)?;
         if self.no_interpolate {
             let project = source.load_by(cx, load::load_unresolved)?;
-            source.print_diagnostics(cx, &project.remarks)?;
+            source.print_diagnostics(cx, &project.diagnostics)?;
             write!(cx.out, "{}", load::write_unresolved(&project.root))?;
             return Ok(());
         }
@@ -68,7 +68,7 @@ impl Config {
             source.assume(Existing { takes_uploads: true, ..Existing::default() });
             return validate(&name, source.declared(cx, &name)?);
         }
-        source.print_diagnostics(cx, &project.remarks)?;
+        source.print_diagnostics(cx, &project.diagnostics)?;
         let value =
             |value: &Option<String>| value.as_deref().unwrap_or("(not set)").escape_debug().to_string();
         let rows = project.variables.iter().map(|(name, text)| format!("{name}\t{}\n", value(text)));

@@ -113,7 +113,7 @@ pub async fn deploy(
     if options.dry.is_enabled() {
         return options.dry.rehearse(cx, &mut client, What::ApplySet(declared_set)).await.with_context(what);
     }
-    let response = client.control.apply_set(declared_set).await.answered().with_context(what)?;
+    let response = client.control.apply_set(declared_set).await.into_message().with_context(what)?;
     finish(cx, &mut client, response, &options.wait).await?;
     if !is_compose {
         anonymous::warn_of_discarded(cx, &mut client, &names).await?;

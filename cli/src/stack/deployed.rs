@@ -48,7 +48,7 @@ impl Deployed {
             Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {
                 return Ok(deployed);
             }
-            listed => listed.answered()?.volumes,
+            listed => listed.into_message()?.volumes,
         };
         deployed.existing.takes_uploads = true;
         for listed in volumes {
@@ -59,7 +59,7 @@ impl Deployed {
             }
             deployed.imports.extend(imported_at.map(|at| (listed.name, at)));
         }
-        let sets = client.control.list_sets(pb::ListSetsRequest::default()).await.answered()?.sets;
+        let sets = client.control.list_sets(pb::ListSetsRequest::default()).await.into_message()?.sets;
         if let Some(set) = sets.into_iter().find(|set| set.owner == stack && !set.services.is_empty()) {
             deployed.services = checked(client.services(&set.services).await?.services)?;
         }
@@ -257,7 +257,7 @@ pub(super) fn check_aliases(directory: &Path, declared: &Declared) -> Result<Vec
 async fn written(client: &mut Client, volume: &str, path: &str) -> Result<Paths> {
     let request =
         pb::CompareRequest { volume: volume.to_owned(), path: path.to_owned(), ..Default::default() };
-    let written = client.uploads.compare(request).await.answered()?.written.unwrap_or_default();
+    let written = client.uploads.compare(request).await.into_message()?.written.unwrap_or_default();
     Ok(Paths { paths: written.paths, count: written.count })
 }
 

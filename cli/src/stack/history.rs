@@ -125,7 +125,7 @@ impl Rollback {
         if dry.is_enabled() {
             return dry.rehearse(cx, &mut client, What::RollbackSet(request)).await.with_context(what);
         }
-        let response = client.control.rollback_set(request).await.answered().with_context(what)?;
+        let response = client.control.rollback_set(request).await.into_message().with_context(what)?;
         finish(cx, &mut client, response, &wait).await
     }
 }

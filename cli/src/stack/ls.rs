@@ -31,7 +31,7 @@ impl Ls {
     pub async fn run(mut self, cx: &mut Context) -> Result<()> {
         filter::known(&self.options.filters, &["name"])?;
         let response = cx.client().await?.control.list_sets(pb::ListSetsRequest::default()).await;
-        let sets = response.answered()?.sets;
+        let sets = response.into_message()?.sets;
         self.options.age = cx.age();
         let now_ms = cx.cluster_now_ms().await;
         cx.print(&render(sets, now_ms, &self.options)?)

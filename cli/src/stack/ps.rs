@@ -76,7 +76,7 @@ async fn services(client: &mut Client, stack: &str) -> Result<Vec<String>> {
 /// A stack with its objects and releases.
 pub async fn summary(client: &mut Client, stack: &str) -> Result<pb::SetSummary> {
     let request = pb::ListSetsRequest { owners: vec![stack.to_owned()] };
-    let set = client.control.list_sets(request).await.answered()?.sets.into_iter().next();
+    let set = client.control.list_sets(request).await.into_message()?.sets.into_iter().next();
     set.ok_or_else(|| {
         let failure = Failure::failed(format!("no such stack: `{stack}`"));
         failure.help("`rswarm stack ls` shows the stacks").into()

@@ -119,13 +119,13 @@ async fn volumes(client: &mut Client, external: &BTreeSet<(&'static str, String)
         Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {
             return Ok(wanted.collect());
         }
-        listed => listed.answered()?.volumes,
+        listed => listed.into_message()?.volumes,
     };
     let has_data =
         |it: &Listed| !it.copies.is_empty() || it.volume.as_ref().is_some_and(|it| it.generation != 0);
     let known = listed.into_iter().filter(has_data).map(|listed| listed.name);
     // This node may not have reported a volume that was created a moment ago.
-    let local = client.local.list_volumes(pb::ListVolumesRequest::default()).await.answered()?.volumes;
+    let local = client.local.list_volumes(pb::ListVolumesRequest::default()).await.into_message()?.volumes;
     Ok(known
         .chain(local.into_iter().map(|it| it.name))
         .chain(wanted.filter(|name| name.contains("{{")))

@@ -45,7 +45,7 @@ pub async fn remove(
     options: &wait::Options,
 ) -> Result<()> {
     let request = pb::RemoveSetRequest { owner: stack.to_owned() };
-    let response = client.control.remove_set(request).await.answered();
+    let response = client.control.remove_set(request).await.into_message();
     let response = response.with_context(|| format!("cannot remove `{stack}`"))?;
     finish(cx, client, response, options).await
 }

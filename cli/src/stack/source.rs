@@ -8,7 +8,7 @@ use crate::Failure;
 use crate::context::{Color, Context};
 use anyhow::{Context as _, Result};
 use rswarm_formats::compose::{self, Loading, Project, load};
-use rswarm_formats::files::{Declared, Existing, Files, Local, Outcome, Reading, Remark};
+use rswarm_formats::files::{Declared, Diagnostic, Existing, Files, Local, Outcome, Reading};
 use rswarm_system::manifest::is_placeholder;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -176,10 +176,10 @@ impl Source {
     fn try_load(
         &mut self,
         load: fn(&Files, &compose::Options) -> Loading,
-    ) -> Result<Result<Project, Vec<Remark>>> {
+    ) -> Result<Result<Project, Vec<Diagnostic>>> {
         self.complete(|files, options| match load(files, options) {
             Loading::Done(project) => Ok(Ok(*project)),
-            Loading::Refused(diagnostics) => Ok(Err(diagnostics)),
+            Loading::Rejected(diagnostics) => Ok(Err(diagnostics)),
             Loading::Needs(names) => Err(names),
         })
     }
@@ -188,7 +188,7 @@ impl Source {
     pub fn declared(&mut self, cx: &mut Context, name: &str) -> Result<Declared> {
         self.print_notes(cx)?;
         let declared = self.read(name)?;
-        self.print_diagnostics(cx, &declared.remarks)?;
+        self.print_diagnostics(cx, &declared.diagnostics)?;
         Ok(declared)
     }
 
@@ -258,12 +258,12 @@ impl Source {
     }
 
     /// Prints the notes about the files, and returns an error that lists everything that was rejected.
-    pub fn print_diagnostics(&self, cx: &mut Context, diagnostics: &[Remark]) -> Result<()> {
+    pub fn print_diagnostics(&self, cx: &mut Context, diagnostics: &[Diagnostic]) -> Result<()> {
         for note in self.lines(diagnostics, Outcome::Noted) {
             let note = cx.paint(Color::Yellow, "Note:", &format!("Note: {note}"));
             writeln!(cx.err, "{note}")?;
         }
-        let refused = self.lines(diagnostics, Outcome::Refused);
+        let refused = self.lines(diagnostics, Outcome::Rejected);
         match refused.as_slice() {
             [] => Ok(()),
             [one] => Err(Failure::failed(one).into()),
@@ -278,10 +278,10 @@ impl Source {
     }
 
     /// The diagnostics with this outcome, without duplicates.
-    fn lines(&self, diagnostics: &[Remark], outcome: Outcome) -> Vec<String> {
+    fn lines(&self, diagnostics: &[Diagnostic], outcome: Outcome) -> Vec<String> {
         let of = diagnostics.iter().filter(|diagnostic| diagnostic.outcome == outcome);
-        let named =
-            of.map(|diagnostic| Remark { file: self.display_path(&diagnostic.file), ..diagnostic.clone() });
+        let named = of
+            .map(|diagnostic| Diagnostic { file: self.display_path(&diagnostic.file), ..diagnostic.clone() });
         let mut lines: Vec<String> = named.map(|diagnostic| diagnostic.to_string()).collect();
         lines.dedup();
         lines
@@ -379,7 +379,7 @@ fn read_limited(from: impl Read) -> Result<Vec<u8>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rswarm_formats::note::Place;
+    use rswarm_formats::note::FieldPath;
 
     fn opened(directory: &Path, named: &[&str]) -> Source {
         let named: Vec<PathBuf> = named.iter().map(PathBuf::from).collect();
@@ -453,16 +453,16 @@ mod tests {
         fs::create_dir(cwd.path().join("shop")).expect("a directory");
         fs::write(cwd.path().join("shop/compose.yaml"), "").expect("a file");
         let source = opened(cwd.path(), &["shop/compose.yaml"]);
-        let diagnostic = |line: usize, outcome: Outcome, text: &str| Remark {
+        let diagnostic = |line: usize, outcome: Outcome, text: &str| Diagnostic {
             file: "compose.yaml".to_owned(),
             line,
-            place: Place::default(),
+            place: FieldPath::default(),
             outcome,
             text: text.to_owned(),
         };
         let noted = diagnostic(3, Outcome::Noted, "it has no effect");
         let diagnostics = [noted.clone(), noted, diagnostic(4, Outcome::Applied, "service web")];
         assert_eq!(source.lines(&diagnostics, Outcome::Noted), ["shop/compose.yaml:3: it has no effect"]);
-        assert!(source.lines(&diagnostics, Outcome::Refused).is_empty());
+        assert!(source.lines(&diagnostics, Outcome::Rejected).is_empty());
     }
 }

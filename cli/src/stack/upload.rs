@@ -86,12 +86,12 @@ impl Uploader<'_> {
                 match self.client.uploads.get_manifest(pb::UploadName { digest: former.digest.clone() }).await
                 {
                     Err(status) if status.code() == tonic::Code::NotFound => return Ok(None),
-                    found => found.answered()?.manifest,
+                    found => found.into_message()?.manifest,
                 }
             }
             (None, Some(volume)) => {
                 let request = pb::CompareRequest { volume, wants_base: true, ..Default::default() };
-                self.client.uploads.compare(request).await.answered()?.base
+                self.client.uploads.compare(request).await.into_message()?.base
             }
             (None, None) => return Ok(None),
         };
@@ -203,7 +203,7 @@ impl Uploader<'_> {
             let request =
                 pb::CompareRequest { volume: key.0, manifest: manifest.clone().into(), ..Default::default() };
             let pb::CompareResponse { written, deleted, .. } =
-                self.client.uploads.compare(request).await.answered()?;
+                self.client.uploads.compare(request).await.into_message()?;
             if let Some(pb::compare_response::Paths { paths, count }) = deleted {
                 let deleted = Paths { paths, count };
                 self.cx.warn(&[format!(
@@ -273,7 +273,7 @@ impl Uploader<'_> {
 
     async fn send(&mut self, upload: &Upload, manifest: Vec<u8>, scanned: Scanned) -> Result<()> {
         let request = pb::UploadManifest { manifest: manifest.into() };
-        let missing = self.client.uploads.put_manifest(request).await.answered()?.missing;
+        let missing = self.client.uploads.put_manifest(request).await.into_message()?.missing;
         let (sizes, path, mut client) = (scanned.manifest.blobs(), &upload.path, self.client.uploads.clone());
         let total: u64 = missing.iter().filter_map(|digest| sizes.get(digest.as_str())).sum();
         let (sent, (sender, batches)) = (Arc::new(AtomicU64::new(0)), mpsc::channel(4));
@@ -296,10 +296,12 @@ impl Uploader<'_> {
             batcher.flush()
         });
         let mut stored = std::pin::pin!(async {
-            let put = client.put_blobs(ReceiverStream::new(batches)).await.answered();
+            let put = client.put_blobs(ReceiverStream::new(batches)).await.into_message();
             put.context("a file may have changed during the upload")?;
             reader.await?.context("a file is no longer readable")?;
-            anyhow::Ok(client.replicate(pb::UploadName { digest: upload.digest.clone() }).await.answered()?)
+            anyhow::Ok(
+                client.replicate(pb::UploadName { digest: upload.digest.clone() }).await.into_message()?,
+            )
         });
         let mut progress = self.cx.progress();
         loop {

@@ -58,7 +58,7 @@ pub async fn remove(cx: &mut Context, client: &mut Client, stack: &str, names: N
             names: names.own.clone(),
             external: names.external.clone(),
         };
-        let removed = client.control.remove_set_volumes(request).await.answered()?;
+        let removed = client.control.remove_set_volumes(request).await.into_message()?;
         let pb::RemoveSetVolumesResponse { removed, kept } = removed;
         for Removed { node, name } in removed {
             writeln!(cx.out, "volume {name} removed from {node}")?;

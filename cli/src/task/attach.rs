@@ -170,7 +170,7 @@ async fn opened(
 ) -> Result<pb::TaskStreams> {
     let mut streams = pb::TaskStreams::default();
     loop {
-        let message = output.message().await.answered();
+        let message = output.message().await.into_message();
         match message.with_context(|| task.to_owned())?.and_then(|message| message.what) {
             Some(Output::Streams(received)) => streams = received,
             Some(Output::Room(bytes)) => credit.grant(bytes),

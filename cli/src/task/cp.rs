@@ -193,7 +193,7 @@ async fn receive(
     mut take: impl FnMut(&[u8]) -> Result<()>,
 ) -> Result<()> {
     let output = output.borrow_mut();
-    while let Some(message) = output.message().await.answered()? {
+    while let Some(message) = output.message().await.into_message()? {
         match message.what {
             Some(Output::Stdout(bytes)) => take(&bytes)?,
             Some(Output::ExitCode(_)) => return Ok(()),

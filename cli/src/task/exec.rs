@@ -97,7 +97,7 @@ impl ExecOptions {
         let (sender, mut output) = enter(client, task, Door::Exec(stream_options)).await?;
         let credit = Room::default();
         loop {
-            let message = output.message().await.answered().with_context(|| task.to_owned())?;
+            let message = output.message().await.into_message().with_context(|| task.to_owned())?;
             match message.and_then(|message| message.what) {
                 Some(Output::Opened(_)) if self.detach => return Ok(()),
                 Some(Output::Opened(_)) => break,

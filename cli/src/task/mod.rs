@@ -33,7 +33,7 @@ async fn ask(client: &mut Client, task: &str, what: pb::task_ask::What) -> Resul
 
 async fn send(client: &mut Client, ask: pb::TaskAsk) -> Result<pb::TaskAnswer> {
     let task = ask.task.clone();
-    client.tasks.ask(ask).await.answered().context(task)
+    client.tasks.ask(ask).await.into_message().context(task)
 }
 
 /// Opens a stream into a task. Returns a sender for its input, and its output.
@@ -58,7 +58,7 @@ async fn enter(
         (sender, messages) = open(id);
         response = client.containers.enter(messages).await;
     }
-    Ok((sender, response.answered().with_context(|| task.to_owned())?))
+    Ok((sender, response.into_message().with_context(|| task.to_owned())?))
 }
 
 fn input(what: Input) -> pb::EnterInput {
@@ -73,7 +73,7 @@ async fn show(
     output: &mut Streaming<pb::EnterOutput>,
     credit: &Room,
 ) -> Result<()> {
-    while let Some(message) = output.message().await.answered().with_context(|| task.to_owned())? {
+    while let Some(message) = output.message().await.into_message().with_context(|| task.to_owned())? {
         match message.what {
             Some(Output::Stdout(bytes)) => {
                 cx.out.raw().write_all(&bytes)?;

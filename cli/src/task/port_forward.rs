@@ -112,7 +112,7 @@ async fn forward_connection(stream: TcpStream, mut client: Client, task: &str, p
         sender.closed().await;
     });
     let outward = async {
-        while let Some(message) = output.message().await.answered()? {
+        while let Some(message) = output.message().await.into_message()? {
             match message.what {
                 Some(Output::Stdout(bytes)) if writer.write_all(&bytes).await.is_err() => return Ok(()),
                 Some(Output::End(_)) => {

@@ -14,7 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// All volumes of the cluster.
 pub async fn list(client: &mut Client) -> Result<pb::ListClusterVolumesResponse> {
-    Ok(client.control.list_cluster_volumes(pb::ListClusterVolumesRequest {}).await.answered()?)
+    Ok(client.control.list_cluster_volumes(pb::ListClusterVolumesRequest {}).await.into_message()?)
 }
 
 /// All volumes of the cluster, also on a worker. `None` if the node is in no cluster, or its managers are too old to
@@ -31,14 +31,14 @@ pub async fn list_if_known(cx: &Context) -> Result<Option<pb::ListClusterVolumes
         {
             Ok(None)
         }
-        listed => Ok(Some(listed.answered()?)),
+        listed => Ok(Some(listed.into_message()?)),
     }
 }
 
 /// Asks the managers to change a volume. Returns the volumes that move as a result.
 pub async fn change(client: &mut Client, name: &str, action: Action) -> Result<Vec<pb::ClusterVolume>> {
     let request = pb::ChangeVolumeRequest { name: name.to_owned(), action: Some(action) };
-    Ok(client.control.change_volume(request).await.answered()?.moving)
+    Ok(client.control.change_volume(request).await.into_message()?.moving)
 }
 
 /// Gives a volume another copy, and waits until the tasks that write to the displaced one have stopped.

@@ -38,7 +38,7 @@ impl Export {
         };
         let what = || format!("cannot export `{name}`");
         let request = pb::ExportVolumeRequest { name: name.clone(), node };
-        let mut chunks = client.control.export_volume(request).await.answered().with_context(what)?;
+        let mut chunks = client.control.export_volume(request).await.into_message().with_context(what)?;
         let nested = nested(&mut client, &name).await.unwrap_or_default();
         if !nested.is_empty() {
             let nested = Vec::from_iter(nested).join(", ");

@@ -105,7 +105,7 @@ async fn upload(
     };
     let (name, (sender, chunks)) = (head.name.clone(), mpsc::channel(4));
     let feeder = tokio::spawn(feed(head, input, sender));
-    let mut responses = client.local.import_volume(ReceiverStream::new(chunks)).await.answered()?;
+    let mut responses = client.local.import_volume(ReceiverStream::new(chunks)).await.into_message()?;
     let mut progress = cx.progress();
     loop {
         let response = match responses.message().await {

@@ -48,6 +48,6 @@ async fn volumes(cx: &Context, names: Vec<String>) -> Result<Vec<pb::Volume>> {
         .local
         .list_volumes(pb::ListVolumesRequest { names, sizes: false })
         .await
-        .answered()?
+        .into_message()?
         .volumes)
 }

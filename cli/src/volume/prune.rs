@@ -53,7 +53,7 @@ impl Prune {
         for volume in unwanted {
             // The daemon refuses to remove a volume that a container uses by now.
             let request = pb::RemoveVolumeRequest { name: volume.name.clone(), force: true };
-            let removed = client.local.remove_volume(request).await.answered();
+            let removed = client.local.remove_volume(request).await.into_message();
             removed.with_context(|| format!("cannot remove `{}`", volume.name))?;
             writeln!(cx.out, "{}", volume.name)?;
         }

@@ -19,7 +19,7 @@ impl Restore {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let Self { volume, snapshot } = self;
         let request = pb::SnapshotVolumeRequest { name: volume.clone(), snapshot: snapshot.clone() };
-        let done = cx.client().await?.local.restore_volume(request).await.answered();
+        let done = cx.client().await?.local.restore_volume(request).await.into_message();
         done.with_context(|| format!("cannot restore `{volume}`"))?;
         writeln!(cx.out, "{snapshot}")?;
         Ok(())

@@ -30,12 +30,14 @@ impl Rm {
             let removed = match self.snapshot.clone() {
                 Some(snapshot) => {
                     let request = pb::SnapshotVolumeRequest { name: name.to_owned(), snapshot };
-                    client.local.remove_snapshot(request).await.answered().map(drop).map_err(Into::into)
+                    client.local.remove_snapshot(request).await.into_message().map(drop).map_err(Into::into)
                 }
                 None if self.stale_copies => {
                     super::cluster::change(&mut client, name, Action::RemoveStale(Plain {})).await.map(drop)
                 }
-                None => client.local.remove_volume(request).await.answered().map(drop).map_err(Into::into),
+                None => {
+                    client.local.remove_volume(request).await.into_message().map(drop).map_err(Into::into)
+                }
             };
             removed.with_context(|| format!("cannot remove `{name}`"))?;
             Ok(writeln!(cx.out, "{name}")?)

@@ -19,7 +19,7 @@ impl Snapshot {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let Self { volume, snapshot } = self;
         let request = pb::SnapshotVolumeRequest { name: volume.clone(), snapshot: snapshot.clone() };
-        let done = cx.client().await?.local.snapshot_volume(request).await.answered();
+        let done = cx.client().await?.local.snapshot_volume(request).await.into_message();
         done.with_context(|| format!("cannot snapshot `{volume}`"))?;
         writeln!(cx.out, "{snapshot}")?;
         Ok(())

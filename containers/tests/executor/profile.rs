@@ -362,7 +362,7 @@ fn invalid_devices_and_settings_of_the_machine_are_refused(bench: &mut Bench) {
     };
     bench.refuses(
         &|request| request.profile.devices = vec![device("/proc/version", "/dev/x")],
-        "it is no device",
+        "not a device",
     );
     bench.refuses(&|request| request.profile.devices = vec![device("/no/such", "/dev/x")], "device /no/such");
     bench.refuses(

@@ -1,12 +1,12 @@
 //! Checks the static addresses of a service's task.
 
-use super::Refused;
+use super::Rejection;
 use super::validate::invalid;
 use crate::model::{ServiceSpec, UpdateOrder};
 use crate::state::State;
 
 /// Checks the spec on its own: a static address can belong to only one task at a time.
-pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Refused> {
+pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Rejection> {
     let Some(address) = spec.task.addresses.values().next() else { return Ok(()) };
     if spec.mode.replicas().is_none_or(|replicas| replicas > 1) {
         return invalid(format!(
@@ -22,7 +22,7 @@ pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Refused> {
 }
 
 /// Checks that each address is assignable in its network, and that no other service requests it.
-pub(super) fn check(state: &State, spec: &ServiceSpec) -> Result<(), Refused> {
+pub(super) fn check(state: &State, spec: &ServiceSpec) -> Result<(), Rejection> {
     for (id, address) in &spec.task.addresses {
         let Some(network) = state.network(*id).filter(|_| spec.task.networks.contains(id)) else {
             return invalid(format!("address {address}: the service is not attached to that network"));
@@ -38,7 +38,9 @@ pub(super) fn check(state: &State, spec: &ServiceSpec) -> Result<(), Refused> {
         let mut others = state.services().filter(|other| other.spec.name != spec.name);
         if let Some(other) = others.find(|other| other.spec.task.addresses.get(id) == Some(address)) {
             let other = &other.spec.name;
-            return Err(Refused::FailedPrecondition(format!("address {address} belongs to service {other}")));
+            return Err(Rejection::FailedPrecondition(format!(
+                "address {address} belongs to service {other}"
+            )));
         }
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! Decides which API socket a container gets when it mounts the Docker socket.
 
-use super::Refused;
+use super::Rejection;
 use super::validate::invalid;
 use crate::level;
 use crate::model::{API_LABEL, ApiSocket, ContainerSpec, Mount, ServiceSpec};
@@ -15,7 +15,7 @@ pub(super) fn complete(
     state: &State,
     spec: &mut ServiceSpec,
     before: Option<&ServiceSpec>,
-) -> Result<(), Refused> {
+) -> Result<(), Rejection> {
     let has_api_sockets = state.level() >= level::API_SOCKETS && !before.is_some_and(has_node_socket);
     let default = if has_api_sockets { ApiSocket::Viewer } else { ApiSocket::Node };
     let is_upgraded = state.level() >= level::DOCKER_CLIENTS;
@@ -46,7 +46,7 @@ fn socket(
     container: &ContainerSpec,
     default: ApiSocket,
     is_upgraded: bool,
-) -> Result<(ApiSocket, bool), Refused> {
+) -> Result<(ApiSocket, bool), Rejection> {
     let mounts = &container.mounts;
     let label = ApiSocket::label(&spec.labels, &container.labels);
     let role = label.and_then(ApiSocket::named);

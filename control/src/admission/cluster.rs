@@ -1,7 +1,7 @@
 //! Cluster-wide requests and cluster initialization.
 
 use super::node::{self, Join};
-use super::{Admitted, Answer, NetworkSpec, Refused, network, no_cluster, out_of_sequence, validate};
+use super::{Admitted, Answer, NetworkSpec, Rejection, network, no_cluster, out_of_sequence, validate};
 use crate::address_pools::{self, DEFAULT_NETWORK, Occupied};
 use crate::allocator;
 use crate::certificates;
@@ -56,7 +56,7 @@ pub fn first_ids(id_seed: u64) -> (ClusterId, NodeId) {
 /// If the state is not empty, or a setting or address is invalid.
 pub fn init(state: &State, init: &Init, now: Timestamp) -> Admitted {
     if state.cluster().is_some() {
-        return Err(Refused::FailedPrecondition(
+        return Err(Rejection::FailedPrecondition(
             "this machine is already part of a cluster; run `rswarm leave --force` first".into(),
         ));
     }
@@ -99,7 +99,7 @@ pub fn init(state: &State, init: &Init, now: Timestamp) -> Admitted {
 }
 
 /// The subnet of the default network, which avoids the bootstrap node's address and routes.
-fn default_network_subnet(init: &Init) -> Result<Subnet, Refused> {
+fn default_network_subnet(init: &Init) -> Result<Subnet, Rejection> {
     let taken = Vec::from_iter(allocator::host(&init.addr));
     let occupied = Occupied { taken, routes: init.description.routes.clone() };
     if init.settings.address_pools != address_pools::default_pools() {
@@ -107,14 +107,14 @@ fn default_network_subnet(init: &Init) -> Result<Subnet, Refused> {
     }
     occupied.for_default_network(&init.settings).ok_or_else(|| {
         let addr = &init.addr;
-        Refused::Invalid(format!(
+        Rejection::Invalid(format!(
             "every subnet of the address pools contains this node's advertise address {addr}"
         ))
     })
 }
 
 /// Rejects pools that a user has chosen if routes cover all of them.
-fn check_routes(settings: &Settings, routes: &[Subnet]) -> Result<(), Refused> {
+fn check_routes(settings: &Settings, routes: &[Subnet]) -> Result<(), Rejection> {
     let pools = &settings.address_pools;
     let covering = routes.iter().find(|route| pools.iter().any(|pool| pool.overlaps(**route)));
     match (allocator::free_block(pools, settings.address_pool_prefix, routes), covering) {
@@ -154,12 +154,12 @@ pub(super) fn update_settings(
     }
     check_settings(settings)?;
     if settings.rebalance_since.is_some() && state.level() < level::REBALANCE {
-        return Err(Refused::FailedPrecondition(
+        return Err(Rejection::FailedPrecondition(
             "rebalancing requires all managers to run this version; upgrade the others first".into(),
         ));
     }
     if settings.http_labels && state.level() < level::HTTP_ROUTES {
-        return Err(Refused::FailedPrecondition(
+        return Err(Rejection::FailedPrecondition(
             "routing by labels requires all managers to run this version; upgrade the others first".into(),
         ));
     }
@@ -167,7 +167,7 @@ pub(super) fn update_settings(
         certificates::check(state, acme)?;
     }
     if settings.gateways != GatewaySettings::default() && state.level() < level::HTTP_ROUTES {
-        return Err(Refused::FailedPrecondition(
+        return Err(Rejection::FailedPrecondition(
             "gateway settings require all managers to run this version; upgrade the others first".into(),
         ));
     }
@@ -184,7 +184,7 @@ pub(super) fn update_settings(
     Ok((changes, Answer::Done))
 }
 
-fn check_settings(settings: &Settings) -> Result<(), Refused> {
+fn check_settings(settings: &Settings) -> Result<(), Rejection> {
     if settings.cert_expiry < Duration::from_secs(3600) {
         return validate::invalid("certificates must be valid for at least an hour");
     }

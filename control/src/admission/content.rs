@@ -1,6 +1,6 @@
 //! Requests about secrets, configs and credentials.
 
-use super::{Admitted, Answer, Refused, http, out_of_sequence, pending, service, validate};
+use super::{Admitted, Answer, Rejection, http, out_of_sequence, pending, service, validate};
 use crate::ids::{ContentId, PayloadId};
 use crate::lookup::find_content;
 use crate::model::{
@@ -48,7 +48,7 @@ pub(super) fn create(state: &State, spec: &ContentSpec, now: Timestamp) -> Admit
     check_name(*kind, name)?;
     validate::labels(labels.keys())?;
     if let Some(other) = state.content_named(*kind, name) {
-        return Err(Refused::AlreadyExists(format!("a {kind} named {name} already exists ({})", other.id)));
+        return Err(Rejection::AlreadyExists(format!("a {kind} named {name} already exists ({})", other.id)));
     }
     let size = check_payload(state, *kind, name, *payload)?;
     let number = state.next_number();
@@ -125,14 +125,14 @@ fn keeps_versions(spec: &ServiceSpec) -> bool {
 pub(super) fn remove(state: &State, kind: ContentKind, text: &str) -> Admitted {
     let content = find_content(state, kind, text)?;
     if let Some(user) = state.content_user(content.id) {
-        return Err(Refused::FailedPrecondition(format!(
+        return Err(Rejection::FailedPrecondition(format!(
             "{kind} {} is in use by service {user}; remove it from that service first",
             content.name
         )));
     }
     let acme = state.cluster().and_then(|cluster| cluster.settings.acme.as_ref());
     if kind == ContentKind::Secret && acme.is_some_and(|acme| acme.eab_secret == content.name) {
-        return Err(Refused::FailedPrecondition(format!(
+        return Err(Rejection::FailedPrecondition(format!(
             "secret {} is the key for external account binding; change that with `rswarm http enable` first",
             content.name
         )));
@@ -142,7 +142,7 @@ pub(super) fn remove(state: &State, kind: ContentKind, text: &str) -> Admitted {
 }
 
 /// Resolves the ids, versions and payloads of the secrets and configs in a service's containers.
-pub(super) fn complete_files(state: &State, spec: &mut ServiceSpec) -> Result<(), Refused> {
+pub(super) fn complete_files(state: &State, spec: &mut ServiceSpec) -> Result<(), Rejection> {
     if spec.task.payloads().next().is_none() {
         return Ok(());
     }
@@ -153,7 +153,7 @@ pub(super) fn complete_files(state: &State, spec: &mut ServiceSpec) -> Result<()
     Ok(())
 }
 
-fn complete_file(state: &State, kind: ContentKind, file: &mut ContentFile) -> Result<(), Refused> {
+fn complete_file(state: &State, kind: ContentKind, file: &mut ContentFile) -> Result<(), Rejection> {
     let existing = state.content(file.content).filter(|content| content.kind == kind).cloned();
     let has_version = existing.as_ref().is_some_and(|content| content.versions.contains_key(&file.version));
     // An earlier spec may reference a version that only it retains, or a secret or config that was removed.
@@ -169,7 +169,7 @@ fn complete_file(state: &State, kind: ContentKind, file: &mut ContentFile) -> Re
     let number = if file.version == 0 { current } else { file.version };
     let version = content.versions.get(&number).ok_or_else(|| {
         let retained: Vec<String> = content.versions.keys().map(ToString::to_string).collect();
-        Refused::NotFound(format!(
+        Rejection::NotFound(format!(
             "{kind} {} has no version {number}; available versions: {}",
             content.name,
             retained.join(", ")
@@ -194,7 +194,7 @@ fn set_version(spec: &mut ServiceSpec, id: ContentId, version: u64, payload: Pay
     true
 }
 
-fn check_name(kind: ContentKind, name: &str) -> Result<(), Refused> {
+fn check_name(kind: ContentKind, name: &str) -> Result<(), Rejection> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     if kind == ContentKind::Credential {
         let host = |c: char| plain(c) || matches!(c, ':' | '[' | ']');
@@ -217,9 +217,9 @@ fn check_name(kind: ContentKind, name: &str) -> Result<(), Refused> {
 }
 
 /// Validates a payload for a secret, config or credential, and returns its size.
-fn check_payload(state: &State, kind: ContentKind, name: &str, payload: PayloadId) -> Result<u64, Refused> {
+fn check_payload(state: &State, kind: ContentKind, name: &str, payload: PayloadId) -> Result<u64, Rejection> {
     let existing = state.payload(payload).ok_or_else(|| {
-        Refused::Conflict(format!("the uploaded data of {kind} {name} has expired; upload it again"))
+        Rejection::Conflict(format!("the uploaded data of {kind} {name} has expired; upload it again"))
     })?;
     let (size, max) = (existing.bytes.0.len(), kind.bytes_max());
     if size == 0 {

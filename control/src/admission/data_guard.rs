@@ -1,10 +1,10 @@
 //! Prevents service and node requests from stranding volume data unless the user allows it.
 
-use super::Refused;
+use super::Rejection;
 use crate::ids::{NodeId, ServiceId};
 use crate::level;
 use crate::model::{Mount, NodeStatus, Service, Volume, VolumeKind, VolumeOrigin, VolumeScope};
-use crate::state::{Change, State, Turn};
+use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
 use crate::volume_use::{Index, Use, VolumeSlot, contradiction, is_standalone, list};
 use crate::volumes::{moves, needed_on};
@@ -28,7 +28,7 @@ pub(super) fn check(
     changes: &[Change],
     policy: DataPolicy,
     now: Timestamp,
-) -> Result<Vec<Change>, Refused> {
+) -> Result<Vec<Change>, Rejection> {
     if state.level() < level::VOLUME_OBJECTS {
         return Ok(Vec::new());
     }
@@ -50,15 +50,15 @@ pub(super) fn check(
         }
     }
     if !services.is_empty() {
-        let mut transaction = Turn::new(state.clone(), state.index() + 1, now);
+        let mut transaction = Transaction::new(state.clone(), state.index() + 1, now);
         let applied = changes.iter().try_for_each(|change| transaction.apply(change));
-        applied.map_err(|stale| Refused::Conflict(stale.to_string()))?;
+        applied.map_err(|stale| Rejection::Conflict(stale.to_string()))?;
         more.extend(check_services(state, &transaction.state, &services, policy)?);
     }
     Ok(more)
 }
 
-fn check_node_removal(state: &State, id: NodeId, policy: DataPolicy) -> Result<Vec<Change>, Refused> {
+fn check_node_removal(state: &State, id: NodeId, policy: DataPolicy) -> Result<Vec<Change>, Rejection> {
     let host = state.node(id).map_or("", |node| node.hostname.as_str());
     let needed = needed_on(state, id);
     if let Some((first, _)) = needed.first().filter(|_| policy == DataPolicy::Protect) {
@@ -68,7 +68,7 @@ fn check_node_removal(state: &State, id: NodeId, policy: DataPolicy) -> Result<V
             true => format!("move it with `rswarm node update --availability drain --move-volumes {host}`; "),
             false => String::new(),
         };
-        return Err(Refused::FailedPrecondition(format!(
+        return Err(Rejection::FailedPrecondition(format!(
             "node {host} has data that services need: {}\nhelp: {fix}--force starts them with empty volumes, and \
              --force --keep-volumes lets them wait until the machine joins again",
             list(data)
@@ -104,7 +104,7 @@ fn check_services(
     after: &State,
     services: &BTreeSet<ServiceId>,
     policy: DataPolicy,
-) -> Result<Vec<Change>, Refused> {
+) -> Result<Vec<Change>, Rejection> {
     for service in services.iter().filter_map(|id| after.service(*id)) {
         check_drivers(before, service)?;
     }
@@ -119,7 +119,7 @@ fn check_services(
             if let Some(why) = split.as_ref().filter(|_| !is_lenient && checked.insert(&used.name)) {
                 let was_split = self::split(before, &earlier, used).is_some() || is_per_node(before, used);
                 if used.kind != VolumeKind::HostPath && !was_split {
-                    return Err(Refused::FailedPrecondition(format!(
+                    return Err(Rejection::FailedPrecondition(format!(
                         "the services that share volume {} must run on one node, but {why}\nhelp: if each node is \
                          meant to have its own copy, declare that with `x-scope: node` or `scope=node`",
                         used.name
@@ -130,7 +130,7 @@ fn check_services(
                 stranded(after, unit, former, used, policy).filter(|_| split.is_none() || former.is_some());
             if let Some((volume, message)) = stranded {
                 if policy != DataPolicy::Abandon {
-                    return Err(Refused::FailedPrecondition(message));
+                    return Err(Rejection::FailedPrecondition(message));
                 }
                 if volume.scope == VolumeScope::Single {
                     abandoned.insert(&used.name, Volume::clone(volume).abandoned(after).change(true));
@@ -203,7 +203,7 @@ fn stranded<'a>(
 }
 
 /// Checks that no volume changes between the node's own storage and a mounted file system, which would hide its files.
-fn check_drivers(state: &State, service: &Service) -> Result<(), Refused> {
+fn check_drivers(state: &State, service: &Service) -> Result<(), Rejection> {
     let is_mounted = |mount: &Mount| match mount {
         Mount::Volume { source, spec, .. } if !source.is_empty() => {
             Some((source.clone(), !spec.options.is_empty()))
@@ -219,7 +219,7 @@ fn check_drivers(state: &State, service: &Service) -> Result<(), Refused> {
     match switched.find(|(name, mounted)| {
         before.get(name).is_some_and(|was| was != mounted && (*was || !is_manually_created(name)))
     }) {
-        Some((name, _)) => Err(Refused::FailedPrecondition(format!(
+        Some((name, _)) => Err(Rejection::FailedPrecondition(format!(
             "volume {name} of {} cannot change between local storage and a mounted file system; give the new volume \
              another name",
             service.spec.name

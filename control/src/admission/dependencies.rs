@@ -1,7 +1,7 @@
 //! Validates new service dependencies. Existing ones are not checked again, because a service may be removed while
 //! others still reference it.
 
-use super::{DeclaredService, DeclaredSet, Refused, validate};
+use super::{DeclaredService, DeclaredSet, Rejection, validate};
 use crate::model::{Dependencies, ServiceSpec, cycle_through, dependency_order};
 use crate::state::State;
 use std::collections::BTreeMap;
@@ -10,7 +10,11 @@ use std::collections::BTreeMap;
 const FIELD: &str = "depends-on";
 
 /// Checks the dependencies that a spec adds to those of `before`, the spec that it replaces.
-pub(super) fn check(state: &State, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Refused> {
+pub(super) fn check(
+    state: &State,
+    spec: &ServiceSpec,
+    before: Option<&ServiceSpec>,
+) -> Result<(), Rejection> {
     let is_new = |name: &&String| before.is_none_or(|before| !before.depends_on.contains_key(*name));
     let added: Vec<&String> = spec.depends_on.keys().filter(is_new).collect();
     for name in &added {
@@ -34,7 +38,7 @@ pub(super) fn check(state: &State, spec: &ServiceSpec, before: Option<&ServiceSp
 
 /// Checks the dependencies of an apply set as a whole, since its new services may reference each other before they
 /// exist.
-pub(super) fn check_set(state: &State, set: &DeclaredSet) -> Result<(), Refused> {
+pub(super) fn check_set(state: &State, set: &DeclaredSet) -> Result<(), Rejection> {
     let applies = |service: &&DeclaredService| {
         service.fields.contains(FIELD) || state.service_named(&service.spec.name).is_none()
     };
@@ -62,12 +66,12 @@ pub(super) fn check_set(state: &State, set: &DeclaredSet) -> Result<(), Refused>
     cycle.map_or(Ok(()), reject_cycle)
 }
 
-fn missing(name: &str, dependent: &str) -> Refused {
-    Refused::NotFound(format!("no such service: {name}, on which {dependent} depends"))
+fn missing(name: &str, dependent: &str) -> Rejection {
+    Rejection::NotFound(format!("no such service: {name}, on which {dependent} depends"))
 }
 
-fn reject_cycle(cycle: String) -> Result<(), Refused> {
-    Err(Refused::FailedPrecondition(format!("dependency cycle detected: {cycle}")))
+fn reject_cycle(cycle: String) -> Result<(), Rejection> {
+    Err(Rejection::FailedPrecondition(format!("dependency cycle detected: {cycle}")))
 }
 
 #[cfg(test)]

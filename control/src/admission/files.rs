@@ -1,6 +1,6 @@
 //! Validates the secrets and configs that a container mounts as files.
 
-use super::Refused;
+use super::Rejection;
 use super::validate::{invalid, is_path};
 use crate::model::{ContainerSpec, ContentFile, ContentKind, OnChange, signal_number};
 use crate::spelling::shown;
@@ -11,7 +11,7 @@ const FILES_MAX: usize = 256;
 /// All permission bits.
 const MODE_MAX: u32 = 0o7777;
 
-pub(super) fn check(spec: &ContainerSpec) -> Result<(), Refused> {
+pub(super) fn check(spec: &ContainerSpec) -> Result<(), Rejection> {
     for (what, count) in [("secrets", spec.profile.secrets.len()), ("configs", spec.profile.configs.len())] {
         if count > FILES_MAX {
             return invalid(format!("too many {what} in a container (maximum {FILES_MAX})"));
@@ -29,7 +29,7 @@ pub(super) fn check(spec: &ContainerSpec) -> Result<(), Refused> {
     Ok(())
 }
 
-fn check_file(kind: ContentKind, file: &ContentFile) -> Result<(), Refused> {
+fn check_file(kind: ContentKind, file: &ContentFile) -> Result<(), Rejection> {
     let (name, path) = (&file.name, file.path(kind));
     let names_a_file = !matches!(path.rsplit('/').next(), None | Some("" | "."));
     if !is_path(&path) || !names_a_file {

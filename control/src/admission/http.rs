@@ -1,7 +1,7 @@
 //! Validates HTTP routes and their settings. A route belongs to one service; otherwise routing would be ambiguous.
 //! Routes that a service already has are not rejected.
 
-use super::Refused;
+use super::Rejection;
 use super::validate::invalid;
 use crate::ids::PayloadId;
 use crate::model::{ContentKind, HttpReference, ServiceSpec, Settings};
@@ -21,7 +21,11 @@ const OPTION_BYTES_MAX: usize = 4_096;
 const PAGE_BYTES_MAX: usize = 256 << 10;
 
 /// Checks the routes that a service claims with `spec`, which replaces `before`.
-pub(super) fn check(state: &State, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Refused> {
+pub(super) fn check(
+    state: &State,
+    spec: &ServiceSpec,
+    before: Option<&ServiceSpec>,
+) -> Result<(), Rejection> {
     if before.is_none_or(|before| before.endpoint.http != spec.endpoint.http) {
         validate_routes(state, spec)?;
     }
@@ -43,7 +47,7 @@ pub(super) fn check(state: &State, spec: &ServiceSpec, before: Option<&ServiceSp
     });
     match holders.min_by_key(|(holder, _)| holder.meta.number) {
         None => Ok(()),
-        Some((holder, route)) => Err(Refused::FailedPrecondition(format!(
+        Some((holder, route)) => Err(Rejection::FailedPrecondition(format!(
             "http: service {} already serves {}; use another host or path, or remove that route first",
             holder.spec.name, route.rule
         ))),
@@ -56,7 +60,7 @@ pub(super) fn check_file(
     kind: ContentKind,
     name: &str,
     payload: PayloadId,
-) -> Result<(), Refused> {
+) -> Result<(), Rejection> {
     let Some(payload) = state.payload(payload) else { return Ok(()) };
     let problem = match (kind, str::from_utf8(&payload.bytes.0)) {
         (_, Err(_)) => Some("it is not UTF-8 text".to_owned()),
@@ -68,7 +72,7 @@ pub(super) fn check_file(
 }
 
 /// Checks new settings for routes.
-pub(super) fn check_settings(state: &State, settings: &Settings, before: &Settings) -> Result<(), Refused> {
+pub(super) fn check_settings(state: &State, settings: &Settings, before: &Settings) -> Result<(), Rejection> {
     if settings.http == before.http {
         return Ok(());
     }
@@ -94,7 +98,7 @@ fn is_out_of_range(timeout: std::time::Duration) -> bool {
     timeout.as_millis() == 0 || timeout.as_secs() > 8_760 * 3_600
 }
 
-fn check_label_settings(settings: &LabelSettings) -> Result<(), Refused> {
+fn check_label_settings(settings: &LabelSettings) -> Result<(), Rejection> {
     let entry_points =
         [&settings.http_entry_points, &settings.https_entry_points, &settings.unserved_entry_points];
     let lists =
@@ -125,7 +129,7 @@ fn exclusive_routes(settings: &Settings, spec: &ServiceSpec) -> Vec<Route> {
     routes
 }
 
-fn validate_routes(state: &State, spec: &ServiceSpec) -> Result<(), Refused> {
+fn validate_routes(state: &State, spec: &ServiceSpec) -> Result<(), Rejection> {
     let routes = &spec.endpoint.http;
     if routes.len() > ROUTES_MAX {
         return invalid(format!("http: too many routes (maximum {ROUTES_MAX})"));
@@ -150,7 +154,9 @@ fn validate_routes(state: &State, spec: &ServiceSpec) -> Result<(), Refused> {
     for reference in spec.http_references() {
         let HttpReference::File(kind, name) = reference else { continue };
         let missing = || {
-            Refused::NotFound(format!("http: no such {kind}: {name}; create it with `rswarm {kind} create`"))
+            Rejection::NotFound(format!(
+                "http: no such {kind}: {name}; create it with `rswarm {kind} create`"
+            ))
         };
         check_file(
             state,

@@ -31,8 +31,8 @@ pub use crate::lookup::{
     find_started_task, find_task,
 };
 pub use crate::model::{ContentSpec, DeclaredService, DeclaredSet, Joined, NetworkSpec};
-pub use crate::refused::Refused;
-pub(crate) use crate::refused::no_cluster;
+pub use crate::rejection::Rejection;
+pub(crate) use crate::rejection::no_cluster;
 pub use crate::state::Answer;
 pub use crate::support::has_level;
 pub use cluster::{Init, first_ids, init};
@@ -47,16 +47,16 @@ pub use volume::VolumeAction;
 
 pub use set::{Done, Outcome, Owned, field_names, find_release, outcomes, owners, set_warnings};
 
-use crate::authority::{self, NextRoot};
 use crate::ids::{NodeId, PayloadId, RaftId};
 use crate::level;
 use crate::model::{ContentKind, Labels, Opaque, Role, Secret, ServiceSpec, Settings, Subnet};
 use crate::rebalance;
+use crate::root_ca::{self, NextRoot};
 use crate::state::{Change, RequestId, State};
 use crate::time::Timestamp;
 use std::time::Duration;
 
-type Admitted = Result<(Vec<Change>, Answer), Refused>;
+type Admitted = Result<(Vec<Change>, Answer), Rejection>;
 
 /// A request to the cluster. Objects are identified by id, id prefix or name. A `version` is the one that the change
 /// is based on; `None` overwrites any version.
@@ -208,12 +208,12 @@ fn decide(state: &State, request: &Request, policy: DataPolicy, now: Timestamp) 
         Request::UpdateNode(update) => node::update(state, update),
         Request::RemoveNode { node, force } => node::remove(state, node, *force),
         Request::RotateToken { role, secret } => cluster::rotate_token(state, *role, secret),
-        Request::RotateRoot(next) => authority::rotate(state, next, now),
+        Request::RotateRoot(next) => root_ca::rotate(state, next, now),
         Request::RenewCertificates { hosts } => {
             let changes = hosts.iter().map(|host| crate::certificates::request_renewal(state, host, now));
             Ok((changes.collect::<Result<_, _>>()?, Answer::Done))
         }
-        Request::EndRotation => authority::give_up(state),
+        Request::EndRotation => root_ca::give_up(state),
         Request::UpdateSettings { version, settings } => {
             cluster::update_settings(state, *version, settings, now)
         }
@@ -260,8 +260,8 @@ fn set_author(change: &mut Change, claimed_author: &str) {
     }
 }
 
-fn out_of_sequence(kind: &str, name: &str) -> Refused {
-    Refused::Conflict(format!(
+fn out_of_sequence(kind: &str, name: &str) -> Rejection {
+    Rejection::Conflict(format!(
         "update out of sequence: {kind} {name} has changed since it was read; reload it and retry"
     ))
 }

@@ -3,7 +3,7 @@
 //! A spec cannot claim a name that resolves to another service on the same network. Names that a service already has
 //! are not rejected, because they may predate this rule.
 
-use super::Refused;
+use super::Rejection;
 use super::validate::invalid;
 use crate::ids::{NetworkId, NodeId};
 use crate::model::ServiceSpec;
@@ -21,7 +21,11 @@ struct Name<'a> {
 }
 
 /// Checks the names that a service claims with `spec`, which replaces `before`.
-pub(super) fn check(state: &State, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Refused> {
+pub(super) fn check(
+    state: &State,
+    spec: &ServiceSpec,
+    before: Option<&ServiceSpec>,
+) -> Result<(), Rejection> {
     check_label_lengths(spec, before)?;
     let has = |network: NetworkId, name: Name<'_>| {
         before.is_some_and(|before| names(before, network).any(|own| own == name))
@@ -74,9 +78,9 @@ fn is_task_name(alias: &str, service: &str) -> bool {
     })
 }
 
-fn refused(state: &State, network: NetworkId, name: Name<'_>, holder: &str, why: &str) -> Refused {
+fn refused(state: &State, network: NetworkId, name: Name<'_>, holder: &str, why: &str) -> Rejection {
     let network = state.network(network).map_or_else(|| network.to_string(), |network| network.name.clone());
-    Refused::AlreadyExists(format!(
+    Rejection::AlreadyExists(format!(
         "the name `{}` resolves to service {holder} on network {network}, because {why}; choose another name or \
         network",
         name.text
@@ -84,7 +88,7 @@ fn refused(state: &State, network: NetworkId, name: Name<'_>, holder: &str, why:
 }
 
 /// Checks the label lengths of the names that containers look up, because resolvers reject longer ones.
-fn check_label_lengths(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Refused> {
+fn check_label_lengths(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Rejection> {
     let is_long = |name: &&String| name.split('.').any(|label| label.len() > LABEL_MAX);
     let has = |name: &&String| before.is_some_and(|before| dns_names(before).any(|own| own == *name));
     match dns_names(spec).filter(is_long).find(|name| !has(name)) {

@@ -1,6 +1,6 @@
 //! Requests about networks.
 
-use super::{Admitted, Answer, NetworkSpec, Refused, find_network, no_cluster, validate};
+use super::{Admitted, Answer, NetworkSpec, Rejection, find_network, no_cluster, validate};
 use crate::address_pools::{self, Occupied};
 use crate::ids::NetworkId;
 use crate::model::{Description, Meta, Network, NodeStatus, Settings, Subnet};
@@ -28,19 +28,19 @@ pub(super) fn create(state: &State, spec: &NetworkSpec, now: Timestamp) -> Admit
     }
     if let Some(other) = state.network_named(&spec.name) {
         let (name, id) = (&spec.name, other.id);
-        return Err(Refused::AlreadyExists(format!("a network named {name} already exists ({id})")));
+        return Err(Rejection::AlreadyExists(format!("a network named {name} already exists ({id})")));
     }
     let subnet = match spec.subnet {
         Some(subnet) => check_subnet(state, subnet, None)?,
         None => address_pools::free_subnet(state, &cluster.settings, spec.prefix).ok_or_else(|| {
-            Refused::FailedPrecondition(
+            Rejection::FailedPrecondition(
                 "all subnets of the cluster's address pools are in use; specify a subnet, or add a pool with `rswarm update \
                  --default-addr-pool`".into(),
             )
         })?,
     };
     let vni = allocator::free_vni(state)
-        .ok_or_else(|| Refused::FailedPrecondition("all network ids are in use".into()))?;
+        .ok_or_else(|| Rejection::FailedPrecondition("all network ids are in use".into()))?;
     let number = state.next_number();
     let id = NetworkId::mint(state.id_seed(), number);
     let members = state.nodes().filter(|node| node.status != NodeStatus::Left);
@@ -67,11 +67,11 @@ pub(super) fn build(
     subnet: Subnet,
     vni: u32,
     now: Timestamp,
-) -> Result<Network, Refused> {
+) -> Result<Network, Rejection> {
     let gateway = spec.gateway.or_else(|| allocator::gateway(subnet));
-    let gateway = gateway
-        .filter(|gateway| subnet.contains(*gateway))
-        .ok_or_else(|| Refused::Invalid(format!("the gateway must be an address of the subnet {subnet}")))?;
+    let gateway = gateway.filter(|gateway| subnet.contains(*gateway)).ok_or_else(|| {
+        Rejection::Invalid(format!("the gateway must be an address of the subnet {subnet}"))
+    })?;
     if let Some(range) =
         spec.ip_range.filter(|it| !subnet.contains(it.base()) || it.prefix() < subnet.prefix())
     {
@@ -113,13 +113,13 @@ pub(super) fn remove(state: &State, text: &str) -> Admitted {
     let network = find_network(state, text)?;
     let name = &network.name;
     if state.cluster().is_some_and(|cluster| cluster.default_network == network.id) {
-        return Err(Refused::FailedPrecondition(format!(
+        return Err(Rejection::FailedPrecondition(format!(
             "network {name} is the default network and cannot be removed, but `rswarm network update \
              --subnet auto {name}` replaces it"
         )));
     }
     if let Some(user) = state.network_user(network.id) {
-        return Err(Refused::FailedPrecondition(format!("network {name} is in use by {user}")));
+        return Err(Rejection::FailedPrecondition(format!("network {name} is in use by {user}")));
     }
     Ok((vec![Change::RemoveNetwork { network: network.id }], Answer::Network(network.id)))
 }
@@ -144,7 +144,7 @@ pub(super) fn replace_default(state: &State, text: &str, subnet: Option<Subnet>,
         return Ok((Vec::new(), Answer::Network(network.id)));
     }
     if let Some(user) = state.network_user(network.id) {
-        return Err(Refused::FailedPrecondition(format!(
+        return Err(Rejection::FailedPrecondition(format!(
             "network {name} is in use by {user}; move its services to another network with `rswarm service update \
              --network-add OTHER --network-rm {name}`, or remove them"
         )));
@@ -159,7 +159,7 @@ pub(super) fn follow_pools(
     state: &State,
     settings: &Settings,
     now: Timestamp,
-) -> Result<Option<Change>, Refused> {
+) -> Result<Option<Change>, Rejection> {
     let cluster = state.cluster().ok_or_else(no_cluster)?;
     let Some(network) = state.network(cluster.default_network) else { return Ok(None) };
     if address_pools::is_in_pools(network.subnet, settings) || state.network_user(network.id).is_some() {
@@ -196,11 +196,11 @@ fn free_default_subnet(
     mut occupied: Occupied,
     settings: &Settings,
     current: &Network,
-) -> Result<Subnet, Refused> {
+) -> Result<Subnet, Rejection> {
     occupied.taken.retain(|taken| *taken != current.subnet);
     let is_routed = |subnet: &Subnet| occupied.routes.iter().any(|route| route.overlaps(*subnet));
     occupied.for_default_network(settings).filter(|subnet| !is_routed(subnet)).ok_or_else(|| {
-        Refused::FailedPrecondition(
+        Rejection::FailedPrecondition(
             "the address pools have no free subnet outside the nodes' routes; choose other pools with `rswarm update \
              --default-addr-pool`"
                 .into(),
@@ -209,9 +209,14 @@ fn free_default_subnet(
 }
 
 /// A network like `current` with another subnet. It has a new id, so that no node confuses the two.
-fn replacement(state: &State, current: &Network, subnet: Subnet, now: Timestamp) -> Result<Network, Refused> {
+fn replacement(
+    state: &State,
+    current: &Network,
+    subnet: Subnet,
+    now: Timestamp,
+) -> Result<Network, Rejection> {
     let vni = allocator::free_vni(state)
-        .ok_or_else(|| Refused::FailedPrecondition("all network ids are in use".into()))?;
+        .ok_or_else(|| Rejection::FailedPrecondition("all network ids are in use".into()))?;
     let number = state.next_number();
     let spec = NetworkSpec {
         mtu: Some(current.mtu),
@@ -232,7 +237,7 @@ pub(super) fn is_reserved(block: Subnet) -> bool {
 }
 
 /// Checks the subnet of a new network, which may replace another.
-fn check_subnet(state: &State, subnet: Subnet, replaced: Option<NetworkId>) -> Result<Subnet, Refused> {
+fn check_subnet(state: &State, subnet: Subnet, replaced: Option<NetworkId>) -> Result<Subnet, Rejection> {
     if !(8..=29).contains(&subnet.prefix()) {
         return validate::invalid(format!("subnet {subnet}: the prefix length must be between 8 and 29"));
     }
@@ -240,7 +245,7 @@ fn check_subnet(state: &State, subnet: Subnet, replaced: Option<NetworkId>) -> R
         return validate::invalid(format!("subnet {subnet} is reserved and cannot be used for containers"));
     }
     if let Some((node, address)) = allocator::hosts(state).find(|(_, address)| subnet.overlaps(*address)) {
-        return Err(Refused::FailedPrecondition(format!(
+        return Err(Rejection::FailedPrecondition(format!(
             "subnet {subnet} contains {}, the address of node {}, which containers would be unable to reach; choose \
              another subnet",
             address.base(),
@@ -248,7 +253,7 @@ fn check_subnet(state: &State, subnet: Subnet, replaced: Option<NetworkId>) -> R
         )));
     }
     match state.networks().find(|other| other.subnet.overlaps(subnet) && Some(other.id) != replaced) {
-        Some(other) => Err(Refused::FailedPrecondition(format!(
+        Some(other) => Err(Rejection::FailedPrecondition(format!(
             "subnet {subnet} overlaps with network {} ({})",
             other.name, other.subnet
         ))),

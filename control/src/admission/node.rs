@@ -1,11 +1,11 @@
 //! Requests about nodes, and from nodes.
 
-use super::{Admitted, Answer, Refused, find_node, network, no_cluster, out_of_sequence, validate};
-use crate::authority;
+use super::{Admitted, Answer, Rejection, find_node, network, no_cluster, out_of_sequence, validate};
 use crate::ids::{NetworkId, NodeId, RaftId};
 use crate::model::{
     Availability, Description, Labels, Meta, Node, NodeStatus, Role, Secret, Taint, Toleration,
 };
+use crate::root_ca;
 use crate::state::{Change, State};
 use crate::support;
 use crate::time::Timestamp;
@@ -69,7 +69,7 @@ pub(super) fn join(state: &State, join: &Join, now: Timestamp) -> Admitted {
     if role == Role::Manager {
         support::check(state, &join.hostname, &join.description)?;
     }
-    authority::check(state, &join.hostname, &join.description)?;
+    root_ca::check(state, &join.hostname, &join.description)?;
     let moved = network::avoid_node(state, &join.addr, &join.description, now);
     let replaced = moved.as_ref().and(state.cluster()).map(|cluster| cluster.default_network);
     check_outside_networks(state, &join.addr, replaced)?;
@@ -80,7 +80,7 @@ pub(super) fn join(state: &State, join: &Join, now: Timestamp) -> Admitted {
 }
 
 /// Verifies a machine's join token and returns the role that it grants.
-pub(super) fn verify_join_token(state: &State, join: &Join) -> Result<Role, Refused> {
+pub(super) fn verify_join_token(state: &State, join: &Join) -> Result<Role, Rejection> {
     let cluster = state.cluster().ok_or_else(no_cluster)?;
     // Both comparisons always run, so that their timing reveals nothing.
     let is_manager = constant_time_eq(&join.secret, &cluster.tokens.manager);
@@ -88,7 +88,7 @@ pub(super) fn verify_join_token(state: &State, join: &Join) -> Result<Role, Refu
     match (is_manager, is_worker) {
         (true, _) => Ok(Role::Manager),
         (false, true) => Ok(Role::Worker),
-        (false, false) => Err(Refused::Denied(
+        (false, false) => Err(Rejection::Denied(
             "the join token is invalid or has been rotated; print the current one with `rswarm join-token worker` \
              on a manager"
                 .into(),
@@ -102,7 +102,7 @@ pub(super) fn build(
     role: Role,
     join: &Join,
     now: Timestamp,
-) -> Result<Node, Refused> {
+) -> Result<Node, Rejection> {
     check_hostname(&join.hostname)?;
     check_addr(&join.addr)?;
     Ok(Node {
@@ -131,7 +131,7 @@ pub(super) fn open_session(state: &State, session: &Session) -> Admitted {
     }
     let node = state
         .node(id)
-        .ok_or_else(|| Refused::Denied(format!("node {id} is not a member of this cluster")))?;
+        .ok_or_else(|| Rejection::Denied(format!("node {id} is not a member of this cluster")))?;
     check_hostname(&session.hostname)?;
     check_addr(&session.addr)?;
     // A node may keep an old address that lies in a network.
@@ -166,9 +166,9 @@ fn bounded(description: &Description) -> Description {
 }
 
 /// The error for a node that was removed from the cluster.
-fn removed_node_error(state: &State, id: NodeId) -> Option<Refused> {
+fn removed_node_error(state: &State, id: NodeId) -> Option<Rejection> {
     state.removed_at(id).map(|_| {
-        Refused::Denied(format!(
+        Rejection::Denied(format!(
             "node {id} was removed from the cluster and cannot come back; run `rswarm leave --force` and join again"
         ))
     })
@@ -191,7 +191,7 @@ pub(super) fn update(state: &State, update: &NodeUpdate) -> Admitted {
     }
     if role == Role::Manager && node.role == Role::Worker && node.status == NodeStatus::Left {
         let name = &node.hostname;
-        return Err(Refused::FailedPrecondition(format!(
+        return Err(Rejection::FailedPrecondition(format!(
             "node {name} has left the cluster; it cannot be promoted"
         )));
     }
@@ -211,7 +211,7 @@ pub(super) fn update(state: &State, update: &NodeUpdate) -> Admitted {
 }
 
 /// The node's taints after the update, sorted.
-fn taints(node: &Node, update: &NodeUpdate) -> Result<Vec<Taint>, Refused> {
+fn taints(node: &Node, update: &NodeUpdate) -> Result<Vec<Taint>, Rejection> {
     let mut taints = node.taints.clone();
     taints.retain(|taint| !update.taints_rm.iter().any(|gone| gone.covers(taint)));
     for added in &update.taints_add {
@@ -234,19 +234,19 @@ pub(super) fn remove(state: &State, text: &str, force: bool) -> Admitted {
     if node.role == Role::Manager {
         check_managers(state, &node, "remove")?;
         if !force {
-            return Err(Refused::FailedPrecondition(format!(
+            return Err(Rejection::FailedPrecondition(format!(
                 "node {name} is a manager; demote it first with `rswarm node demote {name}`, or use --force"
             )));
         }
     }
     if !force && matches!(node.status, NodeStatus::Ready | NodeStatus::Suspect) {
-        return Err(Refused::FailedPrecondition(format!(
+        return Err(Rejection::FailedPrecondition(format!(
             "node {name} is not down; run `rswarm leave` on it first, or use --force"
         )));
     }
     let fenced = state.tasks_on(node.id).find(|task| task.is_live() && task.spec.is_fenced());
     if let Some(task) = fenced.filter(|_| !force) {
-        return Err(Refused::FailedPrecondition(format!(
+        return Err(Rejection::FailedPrecondition(format!(
             "task {} may still be running on node {name} and must not run twice; retry in a few seconds, when it is \
             guaranteed to have stopped, or use --force if you are sure that the machine is off",
             task.name()
@@ -262,7 +262,7 @@ pub(super) fn leave(state: &State, id: NodeId, force: bool) -> Admitted {
     if node.role == Role::Manager {
         check_managers(state, node, "remove")?;
         if !force {
-            return Err(Refused::FailedPrecondition(format!(
+            return Err(Rejection::FailedPrecondition(format!(
                 "this node is one of {} managers, which store the cluster's state; demote it first with \
                  `rswarm node demote {}`, or use --force",
                 state.managers(),
@@ -288,9 +288,8 @@ pub(super) fn leave(state: &State, id: NodeId, force: bool) -> Admitted {
 
 pub(super) fn reseat(state: &State, id: NodeId, lost: Option<RaftId>) -> Admitted {
     let Some(node) = state.node(id) else {
-        return Err(
-            removed_node_error(state, id).unwrap_or_else(|| Refused::NotFound(format!("unknown node {id}")))
-        );
+        return Err(removed_node_error(state, id)
+            .unwrap_or_else(|| Rejection::NotFound(format!("unknown node {id}"))));
     };
     // Nothing to do if the node was demoted or already has another Raft member ID.
     let needed = node.role == Role::Manager && node.raft == lost;
@@ -299,10 +298,10 @@ pub(super) fn reseat(state: &State, id: NodeId, lost: Option<RaftId>) -> Admitte
 }
 
 /// Rejects removing or demoting the last manager, since the cluster's state would be lost.
-fn check_managers(state: &State, node: &Node, what: &str) -> Result<(), Refused> {
+fn check_managers(state: &State, node: &Node, what: &str) -> Result<(), Rejection> {
     if node.raft.is_some() && state.managers() == 1 {
         let name = &node.hostname;
-        return Err(Refused::FailedPrecondition(format!(
+        return Err(Rejection::FailedPrecondition(format!(
             "cannot {what} {name}: it is the last manager, and the cluster's state would be lost; promote another \
              node first"
         )));
@@ -310,7 +309,7 @@ fn check_managers(state: &State, node: &Node, what: &str) -> Result<(), Refused>
     Ok(())
 }
 
-fn check_hostname(hostname: &str) -> Result<(), Refused> {
+fn check_hostname(hostname: &str) -> Result<(), Rejection> {
     let is_invalid = |c: char| c.is_whitespace() || c.is_control();
     if hostname.is_empty() || hostname.len() > 253 || hostname.chars().any(is_invalid) {
         return validate::invalid(format!("invalid hostname `{}`", hostname.escape_debug()));
@@ -318,7 +317,7 @@ fn check_hostname(hostname: &str) -> Result<(), Refused> {
     Ok(())
 }
 
-fn check_addr(addr: &str) -> Result<(), Refused> {
+fn check_addr(addr: &str) -> Result<(), Rejection> {
     let Ok(parsed) = addr.parse::<SocketAddr>() else {
         return validate::invalid(format!(
             "invalid address `{}`: expected IP:PORT, for example 192.0.2.1:2377",
@@ -334,7 +333,7 @@ fn check_addr(addr: &str) -> Result<(), Refused> {
 }
 
 /// Rejects a node address inside a container network, because packets for one would reach the other.
-fn check_outside_networks(state: &State, addr: &str, replaced: Option<NetworkId>) -> Result<(), Refused> {
+fn check_outside_networks(state: &State, addr: &str, replaced: Option<NetworkId>) -> Result<(), Rejection> {
     let Some(host) = allocator::host(addr) else { return Ok(()) };
     let mut networks = state.networks().filter(|network| Some(network.id) != replaced);
     let Some(network) = networks.find(|network| network.subnet.overlaps(host)) else { return Ok(()) };

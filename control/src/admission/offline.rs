@@ -1,6 +1,6 @@
 //! Validates an apply set without a cluster, by admitting it to an empty one.
 
-use super::{Answer, DataPolicy, Init, Refused, Request, admit, init, set};
+use super::{Answer, DataPolicy, Init, Rejection, Request, admit, init, set};
 use crate::ids::PayloadId;
 use crate::level;
 use crate::model::{Availability, ContentKind, ContentSpec, DeclaredSet, Description, JoinTokens};
@@ -19,7 +19,7 @@ impl EmptyCluster {
     ///
     /// # Errors
     /// Never, unless the requirements of `init` have changed.
-    pub fn new() -> Result<Self, Refused> {
+    pub fn new() -> Result<Self, Rejection> {
         let secret = |letter: &str| Secret(letter.repeat(16));
         let request = Init {
             name: "offline".into(),
@@ -47,7 +47,7 @@ impl EmptyCluster {
     ///
     /// # Errors
     /// If it is too large.
-    pub fn add_payload(&mut self, bytes: Opaque) -> Result<PayloadId, Refused> {
+    pub fn add_payload(&mut self, bytes: Opaque) -> Result<PayloadId, Rejection> {
         match self.submit(&Request::AddPayload(bytes))? {
             Answer::Payload(id) => Ok(id),
             _ => Ok(PayloadId::default()),
@@ -58,7 +58,7 @@ impl EmptyCluster {
     ///
     /// # Errors
     /// If the name is invalid.
-    pub fn add_content(&mut self, kind: ContentKind, name: &str) -> Result<(), Refused> {
+    pub fn add_content(&mut self, kind: ContentKind, name: &str) -> Result<(), Rejection> {
         // The real data is unknown. This placeholder is also valid where a route needs an htpasswd file.
         let payload = self.add_payload(Opaque(b"external:{SHA}".as_slice().into()))?;
         self.submit(&Request::CreateContent(ContentSpec {
@@ -74,7 +74,7 @@ impl EmptyCluster {
     ///
     /// # Errors
     /// If every cluster would reject the set.
-    pub fn check(&self, mut set: DeclaredSet) -> Result<(), Refused> {
+    pub fn check(&self, mut set: DeclaredSet) -> Result<(), Rejection> {
         // The subnet of a real cluster's default network is unknown, so this one must not cause a conflict.
         let overlaps = |spec: &NetworkSpec| {
             spec.subnet.is_some_and(|own| self.0.networks().any(|it| it.subnet.overlaps(own)))
@@ -93,13 +93,13 @@ impl EmptyCluster {
         set::apply(&self.0, &set, DataPolicy::Protect, NOW).map(drop)
     }
 
-    fn submit(&mut self, request: &Request) -> Result<Answer, Refused> {
+    fn submit(&mut self, request: &Request) -> Result<Answer, Rejection> {
         let (changes, response) = admit(&self.0, request, NOW)?;
         self.commit(changes).map(|()| response)
     }
 
-    fn commit(&mut self, changes: Vec<Change>) -> Result<(), Refused> {
+    fn commit(&mut self, changes: Vec<Change>) -> Result<(), Rejection> {
         let applied = self.0.apply(self.0.index() + 1, &Proposal { changes, at: NOW });
-        applied.map(drop).map_err(|stale| Refused::Conflict(stale.to_string()))
+        applied.map(drop).map_err(|stale| Rejection::Conflict(stale.to_string()))
     }
 }

@@ -1,6 +1,6 @@
 //! Specs that [wait](PendingSpec) for dependencies: how they take effect, and what other requests do to them.
 
-use super::{Admitted, Answer, DataPolicy, Refused, addresses, data_guard, find_service, service};
+use super::{Admitted, Answer, DataPolicy, Rejection, addresses, data_guard, find_service, service};
 use crate::model::{PendingSpec, Service, ServiceSpec, dependency_order};
 use crate::orchestrator::is_undone;
 use crate::state::{Change, State};
@@ -17,7 +17,7 @@ pub(crate) fn activate(
     service: &Service,
     pending: &PendingSpec,
     now: Timestamp,
-) -> Result<Vec<Change>, Refused> {
+) -> Result<Vec<Change>, Rejection> {
     addresses::check(state, &pending.spec)?;
     let (mut changes, _) = service::change(state, service, pending.spec.clone())?;
     for change in &mut changes {

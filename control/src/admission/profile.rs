@@ -1,6 +1,6 @@
 //! Validates container options (other than image and command) and a task's resource limits.
 
-use super::Refused;
+use super::Rejection;
 use super::validate::{invalid, is_path};
 use crate::model::{
     Bounds, Device, LOG_DRIVERS, LogDriver, Profile, Seccomp, Ulimit, Userns, cdi_name, is_namespaced,
@@ -16,7 +16,7 @@ const SHM_BYTES_MIN: u64 = 4096;
 /// Maximum length of a domain name in the kernel, in bytes.
 const DOMAINNAME_MAX: usize = 64;
 
-pub(super) fn check(profile: &Profile) -> Result<(), Refused> {
+pub(super) fn check(profile: &Profile) -> Result<(), Rejection> {
     let Profile { groups, hosts, dns, cap_add, cap_drop, sysctls, ulimits, devices, .. } = profile;
     for (what, count) in [
         ("groups", groups.len()),
@@ -121,7 +121,7 @@ pub(super) fn check(profile: &Profile) -> Result<(), Refused> {
     log(&profile.log)
 }
 
-fn log(log: &LogDriver) -> Result<(), Refused> {
+fn log(log: &LogDriver) -> Result<(), Rejection> {
     let name = log.name.as_deref().unwrap_or("local");
     if !LOG_DRIVERS.contains(&name) {
         return invalid(format!(
@@ -187,7 +187,7 @@ pub fn log_bytes(text: &str) -> Option<u64> {
 /// Sizes of huge pages that some machine supports.
 const HUGE_PAGE_BYTES: std::ops::RangeInclusive<u64> = 16 << 10..=16 << 30;
 
-pub(super) fn bounds(bounds: &Bounds) -> Result<(), Refused> {
+pub(super) fn bounds(bounds: &Bounds) -> Result<(), Rejection> {
     let Bounds { pids: _, swap: _, io_weight, io, huge_pages, layer_bytes } = bounds;
     if *layer_bytes == Some(0) {
         return invalid("storage: the limit must be greater than 0; omit it for no limit");

@@ -1,7 +1,7 @@
 //! Restores a cluster from a backup, on a machine that was not part of it.
 
 use super::node::{self, Join};
-use super::{Refused, no_cluster};
+use super::{Rejection, no_cluster};
 use crate::ids::{NodeId, RaftId};
 use crate::membership;
 use crate::model::{Availability, Description, NodeStatus, Role};
@@ -56,7 +56,7 @@ pub fn restore(
     bootstrap_node: &BootstrapNode,
     incarnation: u64,
     now: Timestamp,
-) -> Result<Restored, Refused> {
+) -> Result<Restored, Rejection> {
     let cluster = backup.cluster().ok_or_else(no_cluster)?;
     let mut snapshot = backup.snapshot();
     snapshot.index += RESTORE_OFFSET;
@@ -79,7 +79,7 @@ pub fn restore(
     apply(&mut state, &creation)?;
     let new_epoch =
         membership::start_anew(&state, incarnation, node, &bootstrap_node.addr).ok_or_else(|| {
-            Refused::FailedPrecondition("a restored cluster must have a later epoch than its backup".into())
+            Rejection::FailedPrecondition("a restored cluster must have a later epoch than its backup".into())
         })?;
     let changes = std::iter::once(new_epoch).chain(mark_former_nodes_suspect(&state)).collect();
     apply(&mut state, &Proposal { changes, at })?;
@@ -99,9 +99,9 @@ fn mark_former_nodes_suspect(state: &State) -> impl Iterator<Item = Change> {
     })
 }
 
-fn apply(state: &mut State, proposal: &Proposal) -> Result<(), Refused> {
+fn apply(state: &mut State, proposal: &Proposal) -> Result<(), Rejection> {
     let applied = state.apply(state.index() + 1, proposal);
-    applied.map(drop).map_err(|stale| Refused::Conflict(stale.to_string()))
+    applied.map(drop).map_err(|stale| Rejection::Conflict(stale.to_string()))
 }
 
 #[cfg(test)]
@@ -184,9 +184,9 @@ mod tests {
     #[test]
     fn a_restored_cluster_needs_a_backup_and_a_later_incarnation() {
         let nothing = restore(&State::default(), &founder(), 1 << 32, Timestamp(0));
-        assert!(matches!(nothing, Err(Refused::FailedPrecondition(_))), "{nothing:?}");
+        assert!(matches!(nothing, Err(Rejection::FailedPrecondition(_))), "{nothing:?}");
         let same = restore(&Testbed::new().state, &founder(), 1, Timestamp(0));
-        assert!(matches!(same, Err(Refused::FailedPrecondition(_))), "{same:?}");
+        assert!(matches!(same, Err(Rejection::FailedPrecondition(_))), "{same:?}");
         let nowhere = BootstrapNode { addr: "nowhere".into(), ..founder() };
         restore(&Testbed::new().state, &nowhere, 1 << 32, Timestamp(0)).expect_err("no address");
     }

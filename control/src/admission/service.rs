@@ -1,7 +1,7 @@
 //! Requests about services.
 
 use super::{
-    Admitted, Answer, Refused, api_socket, content, dependencies, find_network, find_service, http, names,
+    Admitted, Answer, Rejection, api_socket, content, dependencies, find_network, find_service, http, names,
     no_cluster, out_of_sequence,
 };
 use super::{addresses, stop, validate};
@@ -21,7 +21,7 @@ pub(super) fn create(state: &State, spec: &ServiceSpec, networks: &[String], now
     let spec = complete(state, spec, networks, None)?;
     if let Some(other) = state.service_named(&spec.name) {
         let (name, id) = (&spec.name, other.id);
-        return Err(Refused::AlreadyExists(format!("a service named {name} already exists ({id})")));
+        return Err(Rejection::AlreadyExists(format!("a service named {name} already exists ({id})")));
     }
     names::check(state, &spec, None)?;
     http::check(state, &spec, None)?;
@@ -112,13 +112,13 @@ pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> Admitted {
     let name = &service.spec.name;
     let former = match to {
         None => service.previous.last().ok_or_else(|| {
-            Refused::FailedPrecondition(format!("service {name} does not have a previous spec"))
+            Rejection::FailedPrecondition(format!("service {name} does not have a previous spec"))
         })?,
         Some(to) => service.previous.iter().find(|revision| revision.number == to).ok_or_else(|| {
             let available: Vec<_> =
                 service.previous.iter().map(|revision| revision.number.to_string()).collect();
             let available = if available.is_empty() { "none".into() } else { available.join(", ") };
-            Refused::NotFound(format!(
+            Rejection::NotFound(format!(
                 "service {name} has no earlier revision {to} (available: {available}; current: {})",
                 service.revision
             ))
@@ -127,7 +127,7 @@ pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> Admitted {
     if let Some(network) = former.spec.task.networks.iter().find(|network| state.network(**network).is_none())
     {
         let number = former.number;
-        return Err(Refused::FailedPrecondition(format!(
+        return Err(Rejection::FailedPrecondition(format!(
             "network {network}, which revision {number} of service {name} uses, no longer exists"
         )));
     }
@@ -144,7 +144,7 @@ pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> Admitted {
 pub(super) fn pause(state: &State, text: &str, pause: bool) -> Admitted {
     let service = find_service(state, text)?;
     let (name, response) = (&service.spec.name, Answer::Service(service.id));
-    let refused = |what: &str| Err(Refused::FailedPrecondition(format!("service {name} is not {what}")));
+    let refused = |what: &str| Err(Rejection::FailedPrecondition(format!("service {name} is not {what}")));
     let Some(status) = service.update_status.clone() else { return refused("being updated") };
     let (now, message) = match (status.state, pause) {
         (UpdateState::Updating, true) => (UpdateState::Paused, "update paused by request"),
@@ -185,7 +185,7 @@ fn complete(
     spec: &ServiceSpec,
     networks: &[String],
     before: Option<&ServiceSpec>,
-) -> Result<ServiceSpec, Refused> {
+) -> Result<ServiceSpec, Rejection> {
     let cluster = state.cluster().ok_or_else(no_cluster)?;
     let mut spec = spec.clone();
     hidden::reveal(&mut spec, before)?;
@@ -217,9 +217,9 @@ fn complete(
     let is_standalone = spec.task.containers.iter().any(|container| container.profile.standalone);
     for id in &spec.task.networks {
         let network =
-            state.network(*id).ok_or_else(|| Refused::NotFound(format!("no such network: {id}")))?;
+            state.network(*id).ok_or_else(|| Rejection::NotFound(format!("no such network: {id}")))?;
         if is_standalone && !network.attachable {
-            return Err(Refused::FailedPrecondition(format!(
+            return Err(Rejection::FailedPrecondition(format!(
                 "network {} is not attachable; create it with --attachable to run standalone containers on it",
                 network.name
             )));
@@ -234,6 +234,6 @@ fn endpoint(
     number: u64,
     spec: &ServiceSpec,
     current: &Endpoint,
-) -> Result<Endpoint, Refused> {
-    allocator::endpoint(state, id, number, spec, current).map_err(Refused::FailedPrecondition)
+) -> Result<Endpoint, Rejection> {
+    allocator::endpoint(state, id, number, spec, current).map_err(Rejection::FailedPrecondition)
 }

@@ -1,6 +1,6 @@
 //! Shortens the stop grace period of tasks, including those that are already stopping.
 
-use super::{Admitted, Answer, Refused, find_service, service};
+use super::{Admitted, Answer, Rejection, find_service, service};
 use crate::ids::ServiceId;
 use crate::level;
 use crate::model::{Service, ServiceSpec};
@@ -31,7 +31,7 @@ pub(super) fn remove(state: &State, text: &str, stop_grace: Duration) -> Admitte
 }
 
 /// The removed services with this name or id that still have tasks, or the given error if there are none.
-fn removed(state: &State, text: &str, refused: Refused) -> Result<BTreeSet<ServiceId>, Refused> {
+fn removed(state: &State, text: &str, refused: Rejection) -> Result<BTreeSet<ServiceId>, Rejection> {
     let left = state.tasks().filter(|task| task.is_live() && state.service(task.service).is_none());
     let named = left.filter(|task| task.service_name == text || task.service.to_string() == text);
     let services: BTreeSet<ServiceId> = named.map(|task| task.service).collect();

@@ -308,7 +308,7 @@ fn addresses_that_nobody_could_reach_are_refused() {
     for addr in ["0.0.0.0:2377", "[::]:2377", "192.0.2.1:0", "192.0.2.1", "here:2377", ""] {
         let init = Init { addr: addr.into(), ..crate::testing::init() };
         let refused = super::init(&State::default(), &init, Timestamp(0)).expect_err(addr);
-        assert!(matches!(refused, Refused::Invalid(_)), "{addr}: {refused}");
+        assert!(matches!(refused, Rejection::Invalid(_)), "{addr}: {refused}");
     }
 }
 
@@ -492,7 +492,7 @@ fn a_repeated_join_without_a_token_learns_nothing() {
     testbed.commit(changes).expect("nothing else is going on");
     assert_eq!(admit_once(&testbed.state, id, &join("w"), testbed.now), Ok((vec![], response)));
     let stranger = admit_once(&testbed.state, id, &join("x"), testbed.now);
-    assert!(matches!(stranger, Err(Refused::Denied(_))), "{stranger:?}");
+    assert!(matches!(stranger, Err(Rejection::Denied(_))), "{stranger:?}");
     let manager = admit_once(&testbed.state, Some(RequestId(6)), &join("m"), testbed.now);
     assert!(manager.expect_err("it is too old").to_string().contains("level 1"));
 }

@@ -1,6 +1,6 @@
 //! Checks the values of a service's spec.
 
-use super::{Refused, files, profile};
+use super::{Rejection, files, profile};
 use crate::host_network;
 use crate::model::{
     AffinityRule, FailureAction, Preference, RestartCondition, UpdateConfig, UpdateOrder, Upload, WEIGHT_MAX,
@@ -30,7 +30,7 @@ const ALIASES_MAX: usize = 32;
 /// Maximum length of a string in a spec, in bytes.
 const TEXT_MAX: usize = 64 << 10;
 
-pub(super) fn service(spec: &ServiceSpec) -> Result<(), Refused> {
+pub(super) fn service(spec: &ServiceSpec) -> Result<(), Rejection> {
     name("service", &spec.name)?;
     labels(spec.labels.keys())?;
     if let Some(replicas) = spec.mode.replicas().filter(|replicas| *replicas > REPLICAS_MAX) {
@@ -77,7 +77,7 @@ pub(super) fn service(spec: &ServiceSpec) -> Result<(), Refused> {
 }
 
 /// An alias may contain dots, so that containers find a service under a name that it has elsewhere.
-fn aliases(spec: &ServiceSpec) -> Result<(), Refused> {
+fn aliases(spec: &ServiceSpec) -> Result<(), Rejection> {
     for (network, names) in &spec.endpoint.aliases {
         if !spec.task.networks.contains(network) {
             return invalid(format!("alias: the service is not attached to network {network}"));
@@ -97,7 +97,7 @@ fn aliases(spec: &ServiceSpec) -> Result<(), Refused> {
 }
 
 /// Names of services and nodes become hostnames in the cluster's DNS, so they must be DNS labels.
-pub(super) fn name(kind: &str, name: &str) -> Result<(), Refused> {
+pub(super) fn name(kind: &str, name: &str) -> Result<(), Rejection> {
     let inner = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     let edge = |c: char| c.is_ascii_alphanumeric();
     let fits = !name.is_empty() && name.len() <= 63;
@@ -111,7 +111,7 @@ pub(super) fn name(kind: &str, name: &str) -> Result<(), Refused> {
     ))
 }
 
-pub(super) fn labels<'a>(keys: impl Iterator<Item = &'a String>) -> Result<(), Refused> {
+pub(super) fn labels<'a>(keys: impl Iterator<Item = &'a String>) -> Result<(), Rejection> {
     for key in keys {
         if key.is_empty() || key.len() > 255 || key.chars().any(|c| c.is_whitespace() || c.is_control()) {
             return invalid(format!(
@@ -123,7 +123,7 @@ pub(super) fn labels<'a>(keys: impl Iterator<Item = &'a String>) -> Result<(), R
     Ok(())
 }
 
-fn task(spec: &TaskSpec) -> Result<(), Refused> {
+fn task(spec: &TaskSpec) -> Result<(), Rejection> {
     match spec.containers.as_slice() {
         [] => return invalid("a service needs a container image"),
         [one] => container(one)?,
@@ -150,7 +150,7 @@ fn task(spec: &TaskSpec) -> Result<(), Refused> {
     }
 }
 
-fn resources(what: &str, resources: Resources) -> Result<(), Refused> {
+fn resources(what: &str, resources: Resources) -> Result<(), Rejection> {
     if (1..NANO_CPUS_MIN).contains(&resources.nano_cpus) {
         return invalid(format!("{what}: must be at least 0.001 CPUs"));
     }
@@ -160,7 +160,7 @@ fn resources(what: &str, resources: Resources) -> Result<(), Refused> {
     Ok(())
 }
 
-fn placement(placement: &Placement) -> Result<(), Refused> {
+fn placement(placement: &Placement) -> Result<(), Rejection> {
     let Placement { constraints, platforms, tolerations, affinities, preferences, .. } = placement;
     for (what, count) in [
         ("constraints", constraints.len()),
@@ -197,7 +197,7 @@ fn placement(placement: &Placement) -> Result<(), Refused> {
     Ok(())
 }
 
-fn container(spec: &ContainerSpec) -> Result<(), Refused> {
+fn container(spec: &ContainerSpec) -> Result<(), Rejection> {
     if spec.image.trim().is_empty() || spec.image.len() > 512 {
         return invalid("a service needs a container image of at most 512 characters");
     }
@@ -253,7 +253,7 @@ fn is_volume(name: &str) -> bool {
     plain || name.contains("{{") && name.len() <= 1024
 }
 
-fn mounts(mounts: &[Mount]) -> Result<(), Refused> {
+fn mounts(mounts: &[Mount]) -> Result<(), Rejection> {
     const UPLOAD_PATH_BYTES_MAX: usize = 4095;
     let mut targets = BTreeSet::new();
     for mount in mounts {
@@ -313,7 +313,7 @@ fn mounts(mounts: &[Mount]) -> Result<(), Refused> {
 const PROBE_TIMES: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(1)..=Duration::from_secs(24 * 3600);
 
-fn health(spec: &ContainerSpec) -> Result<(), Refused> {
+fn health(spec: &ContainerSpec) -> Result<(), Rejection> {
     let HealthSpec { test, interval, timeout, retries, start_period, start_interval } = &spec.health;
     let ready = spec.readiness.as_ref();
     if *test == HealthTest::None
@@ -344,7 +344,7 @@ fn health(spec: &ContainerSpec) -> Result<(), Refused> {
     ready.map_or(Ok(()), |ready| probe("readiness", &ready.probe))
 }
 
-fn probe(what: &str, probe: &Probe) -> Result<(), Refused> {
+fn probe(what: &str, probe: &Probe) -> Result<(), Rejection> {
     let texts = match probe {
         Probe::Command(args) if args.first().is_none_or(String::is_empty) => {
             return invalid(format!("{what}: a probe needs a command to run"));
@@ -371,7 +371,7 @@ fn probe(what: &str, probe: &Probe) -> Result<(), Refused> {
     Ok(())
 }
 
-fn endpoint(spec: &EndpointSpec) -> Result<(), Refused> {
+fn endpoint(spec: &EndpointSpec) -> Result<(), Rejection> {
     let is_spread = |port: &PortSpec| port.mode == PortMode::Ingress;
     if spec.mode == EndpointMode::Dnsrr && spec.ports.iter().any(is_spread) {
         return invalid(
@@ -407,7 +407,7 @@ fn endpoint(spec: &EndpointSpec) -> Result<(), Refused> {
     allow(&spec.allow)
 }
 
-fn allow(entries: &[Allow]) -> Result<(), Refused> {
+fn allow(entries: &[Allow]) -> Result<(), Rejection> {
     if entries.len() > ALLOW_MAX {
         return invalid(format!("allow from: too many entries (maximum {ALLOW_MAX})"));
     }
@@ -435,6 +435,6 @@ fn is_hostname(text: &str) -> bool {
     text.contains("{{") || (1..=64).contains(&text.len()) && text.chars().all(plain)
 }
 
-pub(super) fn invalid<T>(why: impl Into<String>) -> Result<T, Refused> {
-    Err(Refused::Invalid(why.into()))
+pub(super) fn invalid<T>(why: impl Into<String>) -> Result<T, Rejection> {
+    Err(Rejection::Invalid(why.into()))
 }

@@ -1,12 +1,12 @@
 //! Requests about volumes.
 
-use super::{Admitted, Answer, Refused, find_node};
+use super::{Admitted, Answer, Rejection, find_node};
 use crate::ids::NodeId;
 use crate::level;
 use crate::model::{
     CopyLocation, StaleCopy, Volume, VolumeCopy, VolumeKind, VolumeOrigin, VolumeScope, VolumeState,
 };
-use crate::state::{Change, State, Turn};
+use crate::state::{Change, State, Transaction};
 use crate::support;
 use crate::time::Timestamp;
 use crate::volume_use::{Index, contradiction, list};
@@ -52,7 +52,7 @@ pub(super) fn change(state: &State, name: &str, action: &VolumeAction, now: Time
         }
         VolumeAction::CancelMove => cancel_move(state, &volume)?,
         _ if is_moving => {
-            return Err(Refused::FailedPrecondition(format!(
+            return Err(Rejection::FailedPrecondition(format!(
                 "volume {name} is being moved; wait, or run `rswarm volume move --cancel {name}`"
             )));
         }
@@ -81,10 +81,10 @@ fn begin_move(
     to: Option<&str>,
     downtime_max: Duration,
     now: Timestamp,
-) -> Result<Vec<Change>, Refused> {
+) -> Result<Vec<Change>, Rejection> {
     let target = to.map(|to| find_node(state, to)).transpose()?;
     let (name, copies) = (volume.name.clone(), index.copies(&volume.name));
-    let mut transaction = Turn::new(state.clone(), state.index() + 1, now);
+    let mut transaction = Transaction::new(state.clone(), state.index() + 1, now);
     let mut changes = Vec::new();
     // A volume that no service has written to has no home node yet, but the choice may be unambiguous.
     let active: Vec<_> = copies.iter().filter(|(_, copy)| copy.location == CopyLocation::Active).collect();
@@ -95,20 +95,20 @@ fn begin_move(
     {
         volume = Volume { origin: VolumeOrigin::Existing, ..volume }.placed_on(*node, copies, now);
         changes.push(volume.clone().change(false));
-        transaction.apply(&changes[0]).map_err(|stale| Refused::Conflict(stale.to_string()))?;
+        transaction.apply(&changes[0]).map_err(|stale| Rejection::Conflict(stale.to_string()))?;
     }
     let is_there = target.as_ref().is_some_and(|target| volume.single_home() == Some(target.id));
     if let Some(why) = moves::obstacle(state, &volume).filter(|_| !is_there) {
-        return Err(Refused::FailedPrecondition(why));
+        return Err(Rejection::FailedPrecondition(why));
     }
     let planned = moves::plan(&transaction.state, index, &name, target.as_ref(), downtime_max, now);
-    changes.extend(planned.map_err(Refused::FailedPrecondition)?);
+    changes.extend(planned.map_err(Rejection::FailedPrecondition)?);
     Ok(changes)
 }
 
-fn cancel_move(state: &State, volume: &Volume) -> Result<Vec<Change>, Refused> {
+fn cancel_move(state: &State, volume: &Volume) -> Result<Vec<Change>, Rejection> {
     let Some(transfer) = &volume.transfer else {
-        return Err(Refused::FailedPrecondition(format!("volume {} is not being moved", volume.name)));
+        return Err(Rejection::FailedPrecondition(format!("volume {} is not being moved", volume.name)));
     };
     let is_same =
         |other: &Volume| other.transfer.as_ref().is_some_and(|it| it.generation == transfer.generation);
@@ -123,7 +123,7 @@ fn adopt(
     node: &str,
     generation: Option<u64>,
     now: Timestamp,
-) -> Result<Vec<Change>, Refused> {
+) -> Result<Vec<Change>, Rejection> {
     check_single(state, index, &volume)?;
     let (node, name) = (find_node(state, node)?, volume.name.clone());
     let (copies, host) = (index.copies(&name), &node.hostname);
@@ -145,14 +145,14 @@ fn adopt(
     };
     let copy = match offered[..] {
         [] => {
-            return Err(Refused::NotFound(format!(
+            return Err(Rejection::NotFound(format!(
                 "{host} has no such copy of volume {name}; `rswarm volume ls --cluster` lists the copies"
             )));
         }
         [only] if is_current(only) => return Ok(Vec::new()),
         [only] => only,
         _ => {
-            return Err(Refused::FailedPrecondition(format!(
+            return Err(Rejection::FailedPrecondition(format!(
                 "{host} has several copies of volume {name}; choose one with --generation: {}",
                 list(offered.iter().map(|copy| copy.generation))
             )));
@@ -166,17 +166,17 @@ fn adopt(
     Ok(vec![volume.placed_on(node.id, copies, now).change(true)])
 }
 
-fn remove_stale(state: &State, listed: &VolumeListing, mut volume: Volume) -> Result<Vec<Change>, Refused> {
+fn remove_stale(state: &State, listed: &VolumeListing, mut volume: Volume) -> Result<Vec<Change>, Rejection> {
     let name = &listed.name;
     if matches!(volume.state, VolumeState::Undecided | VolumeState::Conflicted | VolumeState::Lost) {
-        return Err(Refused::FailedPrecondition(volume.absence(state)));
+        return Err(Rejection::FailedPrecondition(volume.absence(state)));
     }
     let stale: Vec<_> = listed.copies.iter().filter(|(node, copy)| listed.is_stale(*node, copy)).collect();
     let is_old =
         |node: &NodeId| state.node(*node).filter(|it| level::of(&it.description) < level::VOLUME_OBJECTS);
     if let Some(node) = stale.iter().find_map(|(node, _)| is_old(node)) {
         let host = &node.hostname;
-        return Err(Refused::FailedPrecondition(format!(
+        return Err(Rejection::FailedPrecondition(format!(
             "{host} runs an older rswarm; run `rswarm volume rm {name}` there"
         )));
     }
@@ -189,7 +189,7 @@ fn stale_copy((node, copy): &(NodeId, VolumeCopy), discard: bool) -> StaleCopy {
 }
 
 /// Checks that all users of the volume can share one current copy.
-fn check_single(state: &State, index: &Index, volume: &Volume) -> Result<(), Refused> {
+fn check_single(state: &State, index: &Index, volume: &Volume) -> Result<(), Rejection> {
     let name = &volume.name;
     let spread = index.users(name).find(|(_, used)| used.per_node).map(|(unit, _)| &unit.service.spec.name);
     let why = spread.map(|service| format!("{service} uses a copy on each of its nodes"));
@@ -197,7 +197,7 @@ fn check_single(state: &State, index: &Index, volume: &Volume) -> Result<(), Ref
         .or_else(|| contradiction(state, &index.group(state, name).0))
         .filter(|_| volume.scope != VolumeScope::Single)
     {
-        Some(why) => Err(Refused::FailedPrecondition(format!(
+        Some(why) => Err(Rejection::FailedPrecondition(format!(
             "{} has no single current copy: {why}",
             volume.describe()
         ))),

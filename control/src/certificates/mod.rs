@@ -20,7 +20,7 @@ use crate::level;
 use crate::model::{
     ACME_LABEL, Acme, CERTIFICATE_LABEL, ContentKind, HostCertificate, OrderFailure, Protocol, Service,
 };
-use crate::refused::Refused;
+use crate::rejection::Rejection;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use rswarm_routes::{HostRule, Route, Rule};
@@ -332,9 +332,9 @@ fn removable_at(record: &HostCertificate) -> Timestamp {
 ///
 /// # Errors
 /// If the directory URL or the email address is invalid, or a manager is too old.
-pub(crate) fn check(state: &State, acme: &Acme) -> Result<(), Refused> {
+pub(crate) fn check(state: &State, acme: &Acme) -> Result<(), Rejection> {
     if state.level() < level::CERTIFICATES {
-        return Err(Refused::FailedPrecondition(
+        return Err(Rejection::FailedPrecondition(
             "ACME certificates require all managers to run this version; upgrade the others first".into(),
         ));
     }
@@ -343,20 +343,20 @@ pub(crate) fn check(state: &State, acme: &Acme) -> Result<(), Refused> {
     let is_address =
         acme.email.split_once('@').is_some_and(|(name, host)| !name.is_empty() && !host.is_empty());
     if !is_address || !is_plain(&acme.email) {
-        return Err(Refused::Invalid(format!("`{}` is not an email address", acme.email)));
+        return Err(Rejection::Invalid(format!("`{}` is not an email address", acme.email)));
     }
     if !is_url(&acme.server) || !is_plain(&acme.server) {
-        return Err(Refused::Invalid(format!(
+        return Err(Rejection::Invalid(format!(
             "`{}` is not an ACME directory: specify a URL that begins with https://",
             acme.server
         )));
     }
     if acme.eab_kid.is_empty() != acme.eab_secret.is_empty() || !is_plain(&acme.eab_kid) {
-        return Err(Refused::Invalid("external account binding needs a key id and a secret".into()));
+        return Err(Rejection::Invalid("external account binding needs a key id and a secret".into()));
     }
     if !acme.eab_kid.is_empty() {
         crate::support::has_level(state, level::HTTP_OPTIONS)?;
-        let missing = || Refused::NotFound(format!("no such secret: {}", acme.eab_secret));
+        let missing = || Rejection::NotFound(format!("no such secret: {}", acme.eab_secret));
         state.content_named(ContentKind::Secret, &acme.eab_secret).ok_or_else(missing)?;
     }
     Ok(())

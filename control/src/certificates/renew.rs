@@ -2,7 +2,7 @@
 
 use super::{DAY, REQUESTED_ORDERS_MAX, WILDCARD, free_at, hosts, is_current, issuer, next_order_at};
 use crate::model::HostCertificate;
-use crate::refused::Refused;
+use crate::rejection::Rejection;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use crate::{level, support};
@@ -18,7 +18,7 @@ pub fn to_renew(
     covered: &BTreeSet<String>,
     host: Option<&str>,
     now: Timestamp,
-) -> Result<Vec<String>, Refused> {
+) -> Result<Vec<String>, Rejection> {
     let managed = hosts(state, covered);
     let Some(host) = host else {
         let is_fine =
@@ -40,14 +40,14 @@ pub fn to_renew(
         Some(Err(reason)) => reason.to_string(),
         _ => "no HTTPS route names it; `rswarm http ls` lists the routes".to_owned(),
     };
-    Err(Refused::FailedPrecondition(format!("cannot renew the certificate of {host}: {reason}")))
+    Err(Rejection::FailedPrecondition(format!("cannot renew the certificate of {host}: {reason}")))
 }
 
 /// Requests a new certificate for a host.
 ///
 /// # Errors
 /// If that would exceed a rate limit.
-pub fn request_renewal(state: &State, host: &str, now: Timestamp) -> Result<Change, Refused> {
+pub fn request_renewal(state: &State, host: &str, now: Timestamp) -> Result<Change, Rejection> {
     support::has_level(state, level::HTTP_OPTIONS)?;
     let record =
         state.certificate(host).map_or_else(|| HostCertificate::new(host), |it| HostCertificate::clone(it));
@@ -65,7 +65,7 @@ pub fn request_renewal(state: &State, host: &str, now: Timestamp) -> Result<Chan
             "{host}: a rate limit allows the next order in {minutes} min{}",
             cause.unwrap_or_default()
         );
-        return Err(Refused::FailedPrecondition(reason));
+        return Err(Rejection::FailedPrecondition(reason));
     }
     Ok(HostCertificate { is_requested: true, failure: None, ..record }.change())
 }

@@ -13,7 +13,7 @@ mod warnings;
 
 pub use warnings::warnings;
 
-use crate::admission::{Answer, Refused, Request, admit};
+use crate::admission::{Answer, Rejection, Request, admit};
 use crate::convergence;
 use crate::ids::{NodeId, ServiceId};
 use crate::model::{Meta, Mode, Network, Node, Resources, Service, ServiceSpec, Task};
@@ -83,13 +83,13 @@ pub struct PeakReservation {
 }
 
 /// The result of a request.
-pub fn simulate(state: &State, request: &Request, now: Timestamp) -> Result<(Outcome, Answer), Refused> {
+pub fn simulate(state: &State, request: &Request, now: Timestamp) -> Result<(Outcome, Answer), Rejection> {
     let (changes, response) = admit(state, request, now)?;
     let mut simulation = Simulation::new(state, now);
     if !changes.is_empty() {
         simulation
             .commit(changes)
-            .map_err(|stale| Refused::Conflict(format!("the cluster changes too fast: {stale}")))?;
+            .map_err(|stale| Rejection::Conflict(format!("the cluster changes too fast: {stale}")))?;
     }
     let requested = simulation.state().clone();
     let finished = simulation.run_to_completion();

@@ -3,10 +3,10 @@
 use super::{Explainer, Explanation, Past, Wait, hold_reason, truncate_waits};
 use crate::convergence;
 use crate::model::{Service, UpdateStatus};
-use crate::nowhere;
 use crate::orchestrator::{awaited, slots};
 use crate::plan::{HoldReason, HoldSubject};
 use crate::rollout;
+use crate::unschedulable;
 use std::sync::Arc;
 
 impl Explainer<'_> {
@@ -34,7 +34,7 @@ impl Explainer<'_> {
             }
         }
         let blocked = rollout::blocked(self.state, service, self.now);
-        for why in blocked.into_iter().chain(nowhere::reasons(self.state, service.id)) {
+        for why in blocked.into_iter().chain(unschedulable::reasons(self.state, service.id)) {
             explanation.facts.push(("Trouble", why));
         }
         let mut tasks = self.state.tasks_of(service.id);

@@ -1,8 +1,8 @@
 //! Global services: one slot on each suitable node.
 
 use super::job;
+use super::pass_budget::SLOTS_PER_PASS_MAX;
 use super::slots::slots;
-use super::turn_budget::SLOTS_PER_PASS_MAX;
 use crate::model::matching;
 use crate::model::{Availability, Desired, Effect, Mode, Node, NodeStatus, Service, Slot, TaskSpec};
 use crate::plan::{PlanBuilder, Start};

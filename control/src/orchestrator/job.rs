@@ -1,7 +1,7 @@
 //! Jobs: tasks that run to completion, once for each version of the task spec.
 
+use super::pass_budget::SLOTS_PER_PASS_MAX;
 use super::slots::{Slots, is_given_up, slots};
-use super::turn_budget::SLOTS_PER_PASS_MAX;
 use super::{global, update};
 use crate::model::{Desired, Mode, Observed, Service, Slot, Task};
 use crate::plan::{PlanBuilder, Start};

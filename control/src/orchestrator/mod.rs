@@ -5,22 +5,22 @@ mod dependencies;
 mod global;
 mod job;
 mod loss;
+mod pass_budget;
 mod replicated;
 mod restart;
 mod slot_cache;
 mod slots;
 mod stall;
-mod turn_budget;
 mod update;
 
 pub(crate) use data::moving;
 pub(crate) use dependencies::{are_met, awaited, blockers, is_undone, start, unmet, waits_only_for_jobs};
 pub(crate) use global::{holders, is_open, wanted};
 pub(crate) use job::{completed, is_done};
+pub(crate) use pass_budget::{PassBudget, SLOTS_PER_PASS_MAX, lacks};
 pub(crate) use slot_cache::SlotCache;
 pub(crate) use slots::{has_finished, has_quit_early, is_given_up, slots};
 pub(crate) use stall::waiting;
-pub(crate) use turn_budget::{SLOTS_PER_PASS_MAX, TurnBudget, lacks};
 pub(crate) use update::{AUTHOR, is_settled_on, runs_spec_of, seconds, unblock};
 
 use crate::ids::ServiceId;

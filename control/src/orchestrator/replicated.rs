@@ -1,7 +1,7 @@
 //! Replicated services: one slot for each replica.
 
+use super::pass_budget::PassBudget;
 use super::slots::Slots;
-use super::turn_budget::TurnBudget;
 use crate::ids::NodeId;
 use crate::model::{Desired, Observed, Service, Slot, Task};
 use crate::plan::{PlanBuilder, Start};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// Opens slots, lowest free number first, or closes the least useful ones.
 pub(super) fn scale(builder: &mut PlanBuilder, service: &Service, replicas: u32) {
     let slots = builder.slots(service.id);
-    let share = builder.cached_state::<TurnBudget>().0.share(service.id);
+    let share = builder.cached_state::<PassBudget>().0.share(service.id);
     let open = u32::try_from(slots.len()).unwrap_or(u32::MAX);
     let missing = (replicas.saturating_sub(open) as usize).min(share);
     // If the numbers have no gap, the next ones are free.

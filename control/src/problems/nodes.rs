@@ -4,7 +4,7 @@ use super::{Kind, Problem, Severity, Subject};
 use crate::model::{Availability, Node, NodeStatus, Role};
 use crate::state::State;
 use crate::time::Timestamp;
-use crate::{authority, drain, liveness};
+use crate::{drain, liveness, root_ca};
 use std::time::Duration;
 
 /// Time in which a new node should send its first heartbeat.
@@ -127,7 +127,7 @@ fn brake(state: &State, now: Timestamp) -> Option<Problem> {
 
 /// Reports a CA rotation that is blocked by unreachable nodes until an administrator deals with them.
 fn rotation(state: &State) -> Option<Problem> {
-    let rotation = authority::progress(state)?;
+    let rotation = root_ca::progress(state)?;
     let awaited = rotation.awaited.iter().filter_map(|node| state.node(*node));
     let unreachable: Vec<&str> =
         awaited.filter(|node| node.status != NodeStatus::Ready).map(|node| node.hostname.as_str()).collect();

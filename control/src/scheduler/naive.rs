@@ -4,7 +4,7 @@
 
 use crate::ids::{NodeId, ServiceId};
 use crate::model::*;
-use crate::state::{Change, State, Turn};
+use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// The placements of the pending tasks, in the order in which they are decided.
 pub(super) fn assignments(state: &State, now: Timestamp) -> Vec<Change> {
-    let mut turn = Turn::new(state.clone(), state.index() + 1, now);
+    let mut turn = Transaction::new(state.clone(), state.index() + 1, now);
     let waits =
         |task: &&Arc<Task>| task.observed == Observed::Pending && task.node.is_none() && task.is_wanted();
     let mut pending: Vec<Arc<Task>> = state.tasks().filter(waits).cloned().collect();

@@ -17,7 +17,7 @@ mod snapshot;
 mod tables;
 mod volumes;
 
-pub(crate) use apply::Turn;
+pub(crate) use apply::Transaction;
 pub use change::{Change, NewTask, Proposal, Report, Rollback};
 pub use contents::UNREFERENCED_PAYLOAD_TTL;
 pub use requests::{ParseRequestIdError, REQUEST_RETENTION, RETAINED_REQUESTS_MAX, RequestId, Requests};

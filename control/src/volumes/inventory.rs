@@ -2,7 +2,7 @@
 
 use crate::ids::NodeId;
 use crate::model::{CopyLocation, Node, Volume, VolumeCopy, VolumeOrigin, VolumeScope, VolumeState};
-use crate::refused::Refused;
+use crate::rejection::Rejection;
 use crate::spelling::shown;
 use crate::state::State;
 use crate::volume_use::{Index, list};
@@ -118,7 +118,7 @@ pub fn moving_with<'a>(state: &'a State, name: &str) -> Vec<&'a Arc<Volume>> {
 ///
 /// # Errors
 /// If there is no such node.
-pub fn holder(state: &State, name: &str) -> Result<Arc<Node>, Refused> {
+pub fn holder(state: &State, name: &str) -> Result<Arc<Node>, Rejection> {
     let listed = find(state, name)?;
     let active = listed
         .copies
@@ -130,15 +130,18 @@ pub fn holder(state: &State, name: &str) -> Result<Arc<Node>, Refused> {
     };
     match nodes.iter().filter_map(|node| state.node(*node)).collect::<Vec<_>>()[..] {
         [only] => Ok(only.clone()),
-        _ => Err(Refused::FailedPrecondition(format!(
+        _ => Err(Rejection::FailedPrecondition(format!(
             "volume {name} has no single current copy; choose one of `rswarm volume ls --cluster` with --node"
         ))),
     }
 }
 
-pub(crate) fn find(state: &State, name: &str) -> Result<VolumeListing, Refused> {
+pub(crate) fn find(state: &State, name: &str) -> Result<VolumeListing, Rejection> {
     inventory(state).into_iter().find(|listed| listed.name == name).ok_or_else(|| {
-        Refused::NotFound(format!("no such volume: {}; `rswarm volume ls --cluster` lists them", shown(name)))
+        Rejection::NotFound(format!(
+            "no such volume: {}; `rswarm volume ls --cluster` lists them",
+            shown(name)
+        ))
     })
 }
 

@@ -5,7 +5,7 @@ use crate::world::{World, capacity, spec};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use rswarm_control::PayloadId;
-use rswarm_control::admission::{Answer, Refused, Request, admit, find_release};
+use rswarm_control::admission::{Answer, Rejection, Request, admit, find_release};
 use rswarm_control::model::*;
 use std::sync::Arc;
 
@@ -125,7 +125,7 @@ proptest! {
             }
             let again = admit(&world.state, &request, world.now);
             // The release may have been the oldest, which the new one replaces.
-            if !matches!(again, Err(Refused::NotFound(_))) {
+            if !matches!(again, Err(Rejection::NotFound(_))) {
                 prop_assert_eq!(again, Ok((Vec::new(), Answer::Done)));
             }
         }

@@ -3,7 +3,7 @@
 
 use crate::disk::Disk;
 use crate::world_volumes::{Contents, Mounted};
-use rswarm_control::admission::{self, Answer, Init, Join, Refused, Request, Session};
+use rswarm_control::admission::{self, Answer, Init, Join, Rejection, Request, Session};
 use rswarm_control::model::*;
 use rswarm_control::volume_copies::Access;
 use rswarm_control::worker::{Action, Observation, Worker};
@@ -162,7 +162,7 @@ impl World {
         }
     }
 
-    pub fn ask(&mut self, request: &Request) -> Result<Answer, Refused> {
+    pub fn ask(&mut self, request: &Request) -> Result<Answer, Rejection> {
         let (changes, answer) = admission::admit(&self.state, request, self.now)?;
         if !changes.is_empty() {
             self.commit(changes).expect("what was just admitted can be applied");
@@ -170,7 +170,7 @@ impl World {
         Ok(answer)
     }
 
-    pub fn join(&mut self, hostname: &str, role: Role, capacity: Resources) -> Result<NodeId, Refused> {
+    pub fn join(&mut self, hostname: &str, role: Role, capacity: Resources) -> Result<NodeId, Rejection> {
         self.join_at(level::LATEST, hostname, role, capacity)
     }
 
@@ -181,7 +181,7 @@ impl World {
         hostname: &str,
         role: Role,
         capacity: Resources,
-    ) -> Result<NodeId, Refused> {
+    ) -> Result<NodeId, Rejection> {
         let cluster = self.state.cluster().expect("the world has a cluster");
         let secret = match role {
             Role::Worker => cluster.tokens.worker.clone(),

@@ -80,7 +80,8 @@ fn passes(container: &Container, containers: &Containers, filters: &Filters) -> 
         && filters.passes("status", |status| status == container.status_word())
         && filters.passes("health", |health| health == health_word(state.health()))
         && filters.passes("exited", |wanted| !container.runs() && wanted == code)
-        && filters.passes("network", |name| networks.iter().any(|(id, matching, _)| id == name || matching == name))
+        && filters
+            .passes("network", |name| networks.iter().any(|(id, matching, _)| id == name || matching == name))
         && filters.passes("volume", |name| {
             let is = |mount: &Mount| matches!(mount, Mount::Volume { source, .. } if source == name);
             mounts.iter().any(|mount| is(mount) || mount.target() == name)

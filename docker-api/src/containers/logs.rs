@@ -28,7 +28,7 @@ pub(crate) async fn logs(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
         return Err(Failure::invalid("Bad parameters: you must choose at least one stream"));
     }
     let mut client = api.client().await?;
-    let containers = Containers::ask(&mut client).await?;
+    let containers = Containers::fetch(&mut client).await?;
     let container = containers.find(name)?;
     let tty = container.spec().is_some_and(|spec| spec.tty);
     let request = pb::TaskLogsRequest {
@@ -47,7 +47,11 @@ pub(crate) async fn logs(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
 }
 
 /// Sends lines until the log ends, or until the client disconnects.
-async fn send_lines(mut lines: Streaming<pb::TaskLogLine>, form: LineFormat, sender: mpsc::Sender<io::Result<Bytes>>) {
+async fn send_lines(
+    mut lines: Streaming<pb::TaskLogLine>,
+    form: LineFormat,
+    sender: mpsc::Sender<io::Result<Bytes>>,
+) {
     // Whether the last line of each stream goes on in the next one.
     let mut goes_on = [false; 2];
     loop {
@@ -89,7 +93,7 @@ impl LineFormat {
         if !line.partial {
             text.push(b'\n');
         }
-        Some(streams::piece(self.tty, line.stderr, &text))
+        Some(streams::chunk(self.tty, line.stderr, &text))
     }
 }
 

@@ -29,7 +29,7 @@ struct StatsSource {
 
 pub(crate) async fn stats(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
-    let containers = Containers::ask(&mut client).await?;
+    let containers = Containers::fetch(&mut client).await?;
     let container = containers.find(name)?;
     let (task, id, name) = (container.state.task.clone(), container.id.clone(), container.name());
     let mut subject = StatsSource { client, task, id, name };

@@ -53,7 +53,7 @@ pub(crate) struct Image {
 }
 
 impl Containers {
-    pub(crate) async fn ask(client: &mut Client) -> Result<Self, Failure> {
+    pub(crate) async fn fetch(client: &mut Client) -> Result<Self, Failure> {
         Self::request(client, pb::ListContainersRequest::default()).await
     }
 
@@ -124,7 +124,7 @@ impl Containers {
 /// Pauses or unpauses a container.
 pub(crate) async fn ask(api: &Api, name: &str, what: What) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
-    let task = Containers::ask(&mut client).await?.find(name)?.state.task.clone();
+    let task = Containers::fetch(&mut client).await?.find(name)?.state.task.clone();
     client.containers.ask(pb::TaskAsk { task, what: what.into(), ..Default::default() }).await?;
     Ok(Reply::empty(StatusCode::NO_CONTENT))
 }
@@ -134,7 +134,7 @@ pub(crate) async fn kill(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     let signal =
         signal_number(signal).ok_or_else(|| Failure::invalid(format!("invalid signal: {signal}")))?;
     let mut client = api.client().await?;
-    let containers = Containers::ask(&mut client).await?;
+    let containers = Containers::fetch(&mut client).await?;
     let container = containers.find(name)?;
     if !container.runs() {
         let message = format!("cannot kill container: {name}: container {} is not running", container.id);
@@ -148,7 +148,7 @@ pub(crate) async fn kill(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
 
 /// Responds with 304 if the container is running, and otherwise explains why it cannot be started.
 pub(crate) async fn start(api: &Api, name: &str) -> Result<Reply, Failure> {
-    let containers = Containers::ask(&mut api.client().await?).await?;
+    let containers = Containers::fetch(&mut api.client().await?).await?;
     if containers.find(name)?.runs() {
         return Ok(Reply::empty(StatusCode::NOT_MODIFIED));
     }
@@ -160,7 +160,7 @@ pub(crate) async fn start(api: &Api, name: &str) -> Result<Reply, Failure> {
 
 /// Stops a container, which its service then replaces.
 pub(crate) async fn restart(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
-    let containers = Containers::ask(&mut api.client().await?).await?;
+    let containers = Containers::fetch(&mut api.client().await?).await?;
     let container = containers.find(name)?;
     let may_stay_down =
         container.task.as_ref().is_some_and(|task| task.spec.restart.condition != RestartCondition::Any);
@@ -175,7 +175,7 @@ pub(crate) async fn restart(api: &Api, call: &Call, name: &str) -> Result<Reply,
 
 pub(crate) async fn stop(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
-    let containers = Containers::ask(&mut client).await?;
+    let containers = Containers::fetch(&mut client).await?;
     let container = containers.find(name)?;
     if !container.runs() {
         return Ok(Reply::empty(StatusCode::NOT_MODIFIED));
@@ -199,7 +199,7 @@ pub(crate) async fn stop(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
 
 /// Rejects the removal of a container. Terraform removes those of a deleted service, and expects 404.
 pub(crate) async fn remove(api: &Api, name: &str) -> Result<Reply, Failure> {
-    Containers::ask(&mut api.client().await?).await?.find(name)?;
+    Containers::fetch(&mut api.client().await?).await?.find(name)?;
     refuse()
 }
 

@@ -16,7 +16,7 @@ const SHORT: &str = "pid,tty=TTY,time,comm=CMD";
 pub(crate) async fn top(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
     let columns = columns(call.query("ps_args"))?;
     let mut client = api.client().await?;
-    let containers = Containers::ask(&mut client).await?;
+    let containers = Containers::fetch(&mut client).await?;
     let container = containers.find(name)?;
     if !container.runs() {
         return Err(Failure::new(StatusCode::CONFLICT, format!("container {} is not running", container.id)));

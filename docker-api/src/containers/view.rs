@@ -104,8 +104,10 @@ impl View<'_> {
             let name = line.split('=').next().unwrap_or_default();
             spec.env.iter().any(|variable| variable.name == name)
         };
-        let own =
-            spec.env.iter().map(|variable| format!("{}={}", variable.name, placeholders.fill(&variable.value)));
+        let own = spec
+            .env
+            .iter()
+            .map(|variable| format!("{}={}", variable.name, placeholders.fill(&variable.value)));
         image.into_iter().filter(|line| !is_own(line)).chain(own).collect()
     }
 }

@@ -12,7 +12,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Responds with a container's exit code once it meets the `condition`. As in Docker, the headers are sent at once.
 pub(crate) async fn wait(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
-    let containers = Containers::ask(&mut client).await?;
+    let containers = Containers::fetch(&mut client).await?;
     let container = &containers.find(name)?.state;
     let until_removed = match call.query("condition") {
         "" | "not-running" => false,
@@ -32,7 +32,7 @@ pub(crate) async fn wait(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
             match poll(&mut client, &task).await {
                 Ok(Some(exit)) if exit.is_none() || until_removed => code = exit.or(code),
                 Ok(exit) => break Ok(exit.flatten().or(code)),
-                Err(failure) => break Err(failure.words),
+                Err(failure) => break Err(failure.message),
             }
             tokio::select! {
                 () = sender.closed() => return,
@@ -53,7 +53,7 @@ pub(crate) async fn wait(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
 
 /// `None` if the container is gone, and otherwise its exit code if it has exited.
 async fn poll(client: &mut Client, task: &str) -> Result<Option<Option<i32>>, Failure> {
-    let containers = Containers::ask(client).await?;
+    let containers = Containers::fetch(client).await?;
     let container = containers.all.iter().map(|it| &it.state).find(|it| it.task == task);
     Ok(container.map(|it| (it.state() == State::Exited).then_some(it.exit_code)))
 }

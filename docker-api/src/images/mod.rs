@@ -14,8 +14,7 @@ pub(crate) use view::{Image, for_version, layers_bytes};
 const FILTERS: [&str; 6] = ["before", "dangling", "label", "reference", "since", "until"];
 
 /// The error message for requests to build or import images.
-const NO_BUILDS: &str =
-    "rswarm does not build images: build them elsewhere, then push them or load them with `rswarm image load`";
+const NO_BUILDS: &str = "rswarm does not build images: build them elsewhere, then push them or load them with `rswarm image load`";
 
 /// The images with these names. If one is missing, that is an error.
 async fn details(client: &mut Client, names: Vec<String>) -> Result<Vec<Image>, Failure> {
@@ -103,7 +102,7 @@ pub(crate) async fn remove(api: &Api, call: &Call, name: &str) -> Result<Reply, 
     let removed = client.local.remove_image(request).await.map_err(Failure::from);
     // The image exists, so it must be in use.
     let removed = removed.map_err(|failure| match failure.status {
-        StatusCode::BAD_REQUEST => Failure::new(StatusCode::CONFLICT, failure.words),
+        StatusCode::BAD_REQUEST => Failure::new(StatusCode::CONFLICT, failure.message),
         _ => failure,
     })?;
     let pb::RemoveImageResponse { untagged, deleted } = removed.into_inner();

@@ -39,7 +39,8 @@ pub(crate) async fn push(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     let first = json!({ "status": format!("The push refers to repository [{name}]") });
     Ok(follow(first, steps, |last| {
         let (_, tag) = repository_and_tag(&last.reference);
-        let progress_lines = json!({ "status": format!("{tag}: digest: {} size: {}", last.digest, last.total) });
+        let progress_lines =
+            json!({ "status": format!("{tag}: digest: {} size: {}", last.digest, last.total) });
         let aux = json!({ "aux": { "Tag": tag, "Digest": last.digest, "Size": last.total } });
         vec![progress_lines, aux]
     }))
@@ -93,7 +94,7 @@ fn progress_lines(step: Result<Option<pb::ImageProgress>, Status>, last: FinalLi
 }
 
 fn error_line(failure: &Failure) -> Json {
-    json!({ "errorDetail": { "message": failure.words }, "error": failure.words })
+    json!({ "errorDetail": { "message": failure.message }, "error": failure.message })
 }
 
 pub(crate) async fn load(api: &Api, call: &mut Call) -> Result<Reply, Failure> {

@@ -22,8 +22,8 @@ pub use write::{write, write_unresolved};
 
 use super::tree::{At, Node, Value};
 use super::{Loading, Options, Project};
-use crate::files::{Files, Outcome, Remark};
-use crate::note::{Place, Step};
+use crate::files::{Diagnostic, Files, Outcome};
+use crate::note::{FieldPath, Step};
 use budget::{Budget, Size};
 use interpolate::Used;
 use marks::Marks;
@@ -48,7 +48,7 @@ struct Loader<'a> {
     /// Whether variables are replaced by their values.
     resolves: bool,
     needs: BTreeSet<String>,
-    remarks: Vec<Remark>,
+    diagnostics: Vec<Diagnostic>,
     /// The diagnostics already reported, by location and message.
     reported: BTreeSet<(Arc<str>, usize, String)>,
     used: Used,
@@ -74,7 +74,7 @@ impl<'a> Loader<'a> {
             files,
             resolves: true,
             needs: BTreeSet::new(),
-            remarks: Vec::new(),
+            diagnostics: Vec::new(),
             reported: BTreeSet::new(),
             used: Used::default(),
             marks: Marks::default(),
@@ -93,20 +93,20 @@ impl<'a> Loader<'a> {
             self.marks.remove_reset(root);
             disabled = self.select(root, options);
         }
-        let is_refused = self.remarks.iter().any(|remark| remark.outcome == Outcome::Refused);
+        let is_refused = self.diagnostics.iter().any(|remark| remark.outcome == Outcome::Rejected);
         match root {
-            _ if is_refused => Loading::Refused(self.remarks),
+            _ if is_refused => Loading::Rejected(self.diagnostics),
             _ if !self.needs.is_empty() => Loading::Needs(self.needs),
             None => {
                 self.refuse(&start(""), &[], "no Compose file specified".to_owned());
-                Loading::Refused(self.remarks)
+                Loading::Rejected(self.diagnostics)
             }
             Some(root) => Loading::Done(Box::new(Project {
                 name: options.name.clone().or_else(|| Some(root.get("name")?.text()?.to_owned())),
                 root,
                 disabled,
                 variables: self.used.values,
-                remarks: self.remarks,
+                diagnostics: self.diagnostics,
             })),
         }
     }
@@ -195,8 +195,7 @@ impl<'a> Loader<'a> {
         for (name, service) in services.entries() {
             if let Value::Text { text, .. } = &service.value {
                 let fix = hints::missing_space(text);
-                let fix =
-                    fix.unwrap_or_else(|| "put its keys below it, indented by two spaces".to_owned());
+                let fix = fix.unwrap_or_else(|| "put its keys below it, indented by two spaces".to_owned());
                 let text = format!("a service must be a mapping; {fix}");
                 self.refuse(&service.at, &["services", &name.name], text);
                 are_mappings = false;
@@ -229,14 +228,14 @@ impl<'a> Loader<'a> {
                         *quoted |= !write::is_plain(&expanded);
                         *text = expanded;
                     }
-                    Err(text) => self.remark_at(&node.at, Place(path.clone()), Outcome::Refused, text),
+                    Err(text) => self.remark_at(&node.at, FieldPath(path.clone()), Outcome::Rejected, text),
                 }
                 self.used.values.extend(used.values);
                 for name in used.unset {
                     let text =
                         format!("the variable `{name}` is not set; `${{{name}:-value}}` gives it a default");
                     if self.used.unset.insert(name) {
-                        self.remark_at(&node.at, Place(path.clone()), Outcome::Noted, text);
+                        self.remark_at(&node.at, FieldPath(path.clone()), Outcome::Noted, text);
                     }
                 }
             }
@@ -282,18 +281,24 @@ impl<'a> Loader<'a> {
     }
 
     fn refuse(&mut self, at: &At, path: &[&str], text: String) {
-        self.remark(at, path, Outcome::Refused, text);
+        self.remark(at, path, Outcome::Rejected, text);
     }
 
     fn remark(&mut self, at: &At, path: &[&str], outcome: Outcome, text: String) {
-        let place = Place(path.iter().map(|key| Step::Key((*key).to_owned())).collect());
+        let place = FieldPath(path.iter().map(|key| Step::Key((*key).to_owned())).collect());
         self.remark_at(at, place, outcome, text);
     }
 
-    fn remark_at(&mut self, at: &At, place: Place, outcome: Outcome, text: String) {
+    fn remark_at(&mut self, at: &At, place: FieldPath, outcome: Outcome, text: String) {
         // An anchor brings the same text to many places.
         if self.reported.insert((at.file.clone(), at.line, text.clone())) {
-            self.remarks.push(Remark { file: at.file.to_string(), line: at.line, place, outcome, text });
+            self.diagnostics.push(Diagnostic {
+                file: at.file.to_string(),
+                line: at.line,
+                place,
+                outcome,
+                text,
+            });
         }
     }
 }

@@ -6,7 +6,7 @@ pub mod tree;
 
 pub use declare::{KnownKey, keys, read, service_name};
 
-use crate::files::Remark;
+use crate::files::Diagnostic;
 use std::collections::{BTreeMap, BTreeSet};
 use tree::Node;
 
@@ -35,7 +35,7 @@ pub struct Project {
     /// The variables that the files use, with their values.
     pub variables: BTreeMap<String, Option<String>>,
     /// Remarks about the files.
-    pub remarks: Vec<Remark>,
+    pub diagnostics: Vec<Diagnostic>,
 }
 
 /// The result of merging files.
@@ -46,5 +46,5 @@ pub enum Loading {
     /// These files are also needed.
     Needs(BTreeSet<String>),
     /// The diagnostics, including at least one error.
-    Refused(Vec<Remark>),
+    Rejected(Vec<Diagnostic>),
 }

@@ -27,7 +27,7 @@ pub trait Keys {
 }
 
 /// A type that declared fields have.
-pub(super) trait Shown {
+pub(super) trait ToValue {
     fn shown(&self) -> Value;
 }
 
@@ -44,7 +44,7 @@ macro_rules! keys {
             }
         }
 
-        impl Shown for $name {
+        impl ToValue for $name {
             fn shown(&self) -> Value {
                 self.keys().into()
             }
@@ -91,7 +91,7 @@ each_declared!(keys);
 /// Gives types their output.
 macro_rules! shown {
     ($($($type:ty),+ => |$value:ident| $shown:expr;)+) => {$($(
-        impl $crate::docker::declared::Shown for $type {
+        impl $crate::docker::declared::ToValue for $type {
             fn shown(&self) -> Value {
                 let $value = self;
                 Value::from($shown)
@@ -111,32 +111,32 @@ shown! {
     Condition => |condition| condition.word();
 }
 
-impl<T: Shown> Shown for Option<T> {
+impl<T: ToValue> ToValue for Option<T> {
     fn shown(&self) -> Value {
         self.as_ref().map_or(Value::Nil, T::shown)
     }
 }
 
-impl<T: Shown> Shown for Vec<T> {
+impl<T: ToValue> ToValue for Vec<T> {
     fn shown(&self) -> Value {
         Value::List(self.iter().map(T::shown).collect())
     }
 }
 
-impl Shown for BTreeSet<String> {
+impl ToValue for BTreeSet<String> {
     fn shown(&self) -> Value {
         Value::List(self.iter().map(String::shown).collect())
     }
 }
 
-impl<T: Shown> Shown for BTreeMap<String, T> {
+impl<T: ToValue> ToValue for BTreeMap<String, T> {
     fn shown(&self) -> Value {
         Value::Map(self.iter().map(|(key, value)| (key.clone(), value.shown())).collect())
     }
 }
 
 /// For a template, Docker's unset numbers are zero.
-fn or_zero<T: Shown + Copy + Default>(number: &Option<T>) -> Value {
+fn or_zero<T: ToValue + Copy + Default>(number: &Option<T>) -> Value {
     number.unwrap_or_default().shown()
 }
 

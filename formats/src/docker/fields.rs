@@ -2,7 +2,7 @@
 //! unless its value is empty: it would change something that the model does not have.
 
 use crate::named::Named;
-use crate::note::{Note, Place, Refused};
+use crate::note::{FieldPath, Note, Rejection};
 use crate::short::permille;
 use serde_json::{Map, Value as Json};
 use std::cell::RefCell;
@@ -14,12 +14,12 @@ use std::time::Duration;
 /// An invalid value is reported at its field path and then treated as absent, so that one pass finds all errors.
 /// As in Docker, null and an absent key mean the same; only [`Fields::kept`] distinguishes them.
 pub(super) struct Fields<'a> {
-    place: Place,
+    place: FieldPath,
     /// The keys as they were written, and their values, by the keys in lower case.
     values: BTreeMap<String, (&'a str, &'a Json)>,
     /// The values that were taken, under their canonical keys.
     taken: Map<String, Json>,
-    remarks: &'a Remarks,
+    diagnostics: &'a Diagnostics,
 }
 
 /// Further diagnostics of a kind are dropped, so that a bad request cannot cause a much longer response.
@@ -27,34 +27,34 @@ const NOTES_MAX: usize = 100;
 
 /// The remarks of one reading.
 #[derive(Default)]
-struct Remarks {
+struct Diagnostics {
     refused: RefCell<Vec<Note>>,
     noted: RefCell<Vec<Note>>,
     keeps_spelling: bool,
 }
 
 /// Reads a whole object. The result comes with the harmless remarks.
-pub(super) fn read<T>(json: &Json, read: impl FnOnce(&mut Fields) -> T) -> Result<(T, Vec<Note>), Refused> {
-    run(json, Remarks::default(), read).map(|(value, _, notes)| (value, notes))
+pub(super) fn read<T>(json: &Json, read: impl FnOnce(&mut Fields) -> T) -> Result<(T, Vec<Note>), Rejection> {
+    run(json, Diagnostics::default(), read).map(|(value, _, notes)| (value, notes))
 }
 
 /// Like [`read`], and also returns the object with its keys in their canonical case, without nulls and empty strings.
 pub(super) fn read_canonical<T>(
     json: &Json,
     read: impl FnOnce(&mut Fields) -> T,
-) -> Result<(T, Json, Vec<Note>), Refused> {
-    run(json, Remarks { keeps_spelling: true, ..Remarks::default() }, read)
+) -> Result<(T, Json, Vec<Note>), Rejection> {
+    run(json, Diagnostics { keeps_spelling: true, ..Diagnostics::default() }, read)
 }
 
 fn run<T>(
     json: &Json,
-    remarks: Remarks,
+    diagnostics: Diagnostics,
     read: impl FnOnce(&mut Fields) -> T,
-) -> Result<(T, Json, Vec<Note>), Refused> {
-    let (value, canonical) = within(Place::default(), Some(json), &remarks, read);
-    match remarks.refused.into_inner() {
-        refused if refused.is_empty() => Ok((value, canonical, remarks.noted.into_inner())),
-        refused => Err(Refused(refused)),
+) -> Result<(T, Json, Vec<Note>), Rejection> {
+    let (value, canonical) = within(FieldPath::default(), Some(json), &diagnostics, read);
+    match diagnostics.refused.into_inner() {
+        refused if refused.is_empty() => Ok((value, canonical, diagnostics.noted.into_inner())),
+        refused => Err(Rejection(refused)),
     }
 }
 
@@ -66,12 +66,12 @@ pub fn field<'a>(object: &'a Json, key: &str) -> &'a Json {
 }
 
 fn within<'a, T>(
-    place: Place,
+    place: FieldPath,
     json: Option<&'a Json>,
-    remarks: &'a Remarks,
+    diagnostics: &'a Diagnostics,
     read: impl FnOnce(&mut Fields<'a>) -> T,
 ) -> (T, Json) {
-    let mut fields = Fields { place, values: BTreeMap::new(), taken: Map::new(), remarks };
+    let mut fields = Fields { place, values: BTreeMap::new(), taken: Map::new(), diagnostics };
     match json {
         None | Some(Json::Null) => {}
         Some(Json::Object(object)) => object.iter().for_each(|(key, value)| fields.add(key, value)),
@@ -118,8 +118,8 @@ impl<'a> Fields<'a> {
         self.refuse_at(self.place.key(key), text);
     }
 
-    fn refuse_at(&self, place: Place, text: impl Into<String>) {
-        let mut refused = self.remarks.refused.borrow_mut();
+    fn refuse_at(&self, place: FieldPath, text: impl Into<String>) {
+        let mut refused = self.diagnostics.refused.borrow_mut();
         if refused.len() < NOTES_MAX {
             refused.push(Note { place, text: text.into() });
         }
@@ -127,7 +127,7 @@ impl<'a> Fields<'a> {
 
     /// Records a warning about a key.
     pub(super) fn note(&self, key: &str, text: impl Into<String>) {
-        let mut noted = self.remarks.noted.borrow_mut();
+        let mut noted = self.diagnostics.noted.borrow_mut();
         if noted.len() < NOTES_MAX {
             noted.push(Note { place: self.place.key(key), text: text.into() });
         }
@@ -135,7 +135,7 @@ impl<'a> Fields<'a> {
 
     /// Whether values that the model lacks are stored as the [spelling](super::spelling) of the request.
     pub(super) fn keeps_spelling(&self) -> bool {
-        self.remarks.keeps_spelling
+        self.diagnostics.keeps_spelling
     }
 
     /// Whether the key is still to be read, and has a value other than null.
@@ -275,7 +275,7 @@ impl<'a> Fields<'a> {
 
     /// An object. If it is absent, the function finds no keys.
     pub(super) fn object<T>(&mut self, key: &str, read: impl FnOnce(&mut Fields<'a>) -> T) -> T {
-        let (value, canonical) = within(self.place.key(key), self.remove(key), self.remarks, read);
+        let (value, canonical) = within(self.place.key(key), self.remove(key), self.diagnostics, read);
         self.record(key, canonical);
         value
     }
@@ -290,7 +290,7 @@ impl<'a> Fields<'a> {
         let list = self.take(key, "a list", Json::as_array);
         let place = self.place.key(key);
         let one = |(index, json): (usize, &'a Json)| {
-            within(place.item(index), Some(json), self.remarks, |fields| read(fields, index))
+            within(place.item(index), Some(json), self.diagnostics, |fields| read(fields, index))
         };
         let (values, canonical): (Vec<_>, Vec<_>) = list.into_iter().flatten().enumerate().map(one).unzip();
         if list.is_some() {

@@ -1,6 +1,6 @@
 //! Finds the line numbers of field paths in JSON text that has already been parsed.
 
-use crate::note::{Place, Step};
+use crate::note::{FieldPath, Step};
 
 /// A JSON text and the positions of its line breaks.
 pub(super) struct Lines<'a> {
@@ -40,7 +40,7 @@ impl<'a> Lines<'a> {
     }
 
     /// The first byte of a place in the value at `at`, or of the last step to it that exists.
-    pub(super) fn find(&self, at: usize, place: &Place) -> usize {
+    pub(super) fn find(&self, at: usize, place: &FieldPath) -> usize {
         place.0.iter().try_fold(at, |at, step| self.step(at, step).ok_or(at)).unwrap_or_else(|last| last)
     }
 
@@ -105,15 +105,15 @@ mod tests {
         let text = "\n{\n \"a, }\\\"\": [1,\n {\"b\": \"]\"},\n {\"c\": 2,\n  \"b\": []}\n ],\n \"d\": {}}";
         let lines = Lines::new(text.as_bytes());
         let root = lines.start(0);
-        let list = Place::default().key("a, }\"");
+        let list = FieldPath::default().key("a, }\"");
         for (place, line) in [
-            (Place::default(), 2),
+            (FieldPath::default(), 2),
             (list.clone(), 3),
             (list.item(1).key("b"), 4),
             (list.item(2), 5),
             (list.item(2).key("b"), 6),
             (list.item(2).key("absent"), 5),
-            (Place::default().key("d"), 8),
+            (FieldPath::default().key("d"), 8),
         ] {
             assert_eq!(lines.line(lines.find(root, &place)), line, "{place}");
         }

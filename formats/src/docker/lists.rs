@@ -3,8 +3,8 @@
 
 use super::lines::Lines;
 use super::read::{self, Absent};
-use crate::files::{Declared, Files, Outcome, Remark};
-use crate::note::{Note, Place, Refused, Step};
+use crate::files::{Declared, Diagnostic, Files, Outcome};
+use crate::note::{FieldPath, Note, Rejection, Step};
 use rswarm_control::model::HOST_NETWORK;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
@@ -19,18 +19,23 @@ pub fn lists(files: &Files) -> Declared {
         loop {
             let start = lines.start(values.byte_offset());
             let Some(value) = values.next() else { break };
-            let mut source = Source { file, lines: &lines, start, place: Place::default() };
+            let mut source = Source { file, lines: &lines, start, place: FieldPath::default() };
             match value {
                 Ok(Json::Array(objects)) => {
                     for (index, (object, start)) in objects.iter().zip(lines.items(start)).enumerate() {
-                        (source.start, source.place) = (start, Place::default().item(index));
+                        (source.start, source.place) = (start, FieldPath::default().item(index));
                         source.declare(object, &mut declared, &mut names);
                     }
                 }
                 Ok(object) => source.declare(&object, &mut declared, &mut names),
                 Err(error) => {
                     let (line, text) = (error.line(), error.to_string());
-                    declared.remarks.push(source.remark(line, Place::default(), Outcome::Refused, text));
+                    declared.diagnostics.push(source.remark(
+                        line,
+                        FieldPath::default(),
+                        Outcome::Rejected,
+                        text,
+                    ));
                     break;
                 }
             }
@@ -52,7 +57,7 @@ struct Source<'a> {
     lines: &'a Lines<'a>,
     /// The object's first byte.
     start: usize,
-    place: Place,
+    place: FieldPath,
 }
 
 impl Source<'_> {
@@ -64,49 +69,50 @@ impl Source<'_> {
             // Docker has no revisions.
             let is_ours = object.get("Revision").is_some();
             let absent = if is_ours { Absent::Empty } else { Absent::Default };
-            self.service(spec, absent, &Place::default().key("Spec"), declared);
+            self.service(spec, absent, &FieldPath::default().key("Spec"), declared);
         } else if is_service(&object) {
-            self.service(object, Absent::Default, &Place::default(), declared);
+            self.service(object, Absent::Default, &FieldPath::default(), declared);
         } else if object.get("IPAM").is_none() {
             let why = "expected a service or a network".to_owned();
-            declared.remarks.push(self.found(&Place::default(), Outcome::Refused, why));
+            declared.diagnostics.push(self.found(&FieldPath::default(), Outcome::Rejected, why));
         } else if text("Scope") == "local" || object.get("Ingress") == Some(&Json::Bool(true)) {
-            let why = format!("skipping Docker's built-in network {}, which rswarm does not need", text("Name"));
-            declared.remarks.push(self.found(&Place::default(), Outcome::Noted, why));
+            let why =
+                format!("skipping Docker's built-in network {}, which rswarm does not need", text("Name"));
+            declared.diagnostics.push(self.found(&FieldPath::default(), Outcome::Noted, why));
             if text("Name") == HOST_NETWORK {
                 names.insert(text("Id").to_owned(), HOST_NETWORK.to_owned());
             }
         } else {
             names.insert(text("Id").to_owned(), text("Name").to_owned());
             let read = read::network(object).map(|(spec, notes)| (spec.name.clone(), spec, notes));
-            self.add(read, "network", &Place::default(), |declared| &mut declared.networks, declared);
+            self.add(read, "network", &FieldPath::default(), |declared| &mut declared.networks, declared);
         }
     }
 
-    fn service(&self, spec: &Json, absent: Absent, within: &Place, declared: &mut Declared) {
+    fn service(&self, spec: &Json, absent: Absent, within: &FieldPath, declared: &mut Declared) {
         let read = read::service(spec, absent).map(|(draft, notes)| (draft.spec.name.clone(), draft, notes));
         self.add(read, "service", within, |declared| &mut declared.services, declared);
     }
 
     fn add<T>(
         &self,
-        read: Result<(String, T, Vec<Note>), Refused>,
+        read: Result<(String, T, Vec<Note>), Rejection>,
         kind: &str,
-        within: &Place,
+        within: &FieldPath,
         all: fn(&mut Declared) -> &mut BTreeMap<String, T>,
         declared: &mut Declared,
     ) {
-        let here = Place::default();
+        let here = FieldPath::default();
         let (outcome, notes) = match read {
-            Err(Refused(notes)) => (Outcome::Refused, notes),
+            Err(Rejection(notes)) => (Outcome::Rejected, notes),
             Ok((name, object, notes)) => {
                 let is_new = !name.is_empty() && !all(declared).contains_key(&name);
                 let (outcome, text) = match is_new {
                     true => (Outcome::Applied, format!("{kind} {name}")),
-                    false if name.is_empty() => (Outcome::Refused, format!("the {kind} has no name")),
-                    false => (Outcome::Refused, format!("the {kind} {name} is declared twice")),
+                    false if name.is_empty() => (Outcome::Rejected, format!("the {kind} has no name")),
+                    false => (Outcome::Rejected, format!("the {kind} {name} is declared twice")),
                 };
-                declared.remarks.push(self.found(&here, outcome, text));
+                declared.diagnostics.push(self.found(&here, outcome, text));
                 if is_new {
                     all(declared).insert(name, object);
                 }
@@ -114,20 +120,20 @@ impl Source<'_> {
             }
         };
         for Note { place, text } in notes {
-            let place = Place([&within.0[..], &place.0[..]].concat());
-            declared.remarks.push(self.found(&place, outcome, text));
+            let place = FieldPath([&within.0[..], &place.0[..]].concat());
+            declared.diagnostics.push(self.found(&place, outcome, text));
         }
     }
 
     /// A remark about a place in the object.
-    fn found(&self, place: &Place, outcome: Outcome, text: String) -> Remark {
+    fn found(&self, place: &FieldPath, outcome: Outcome, text: String) -> Diagnostic {
         let line = self.lines.line(self.lines.find(self.start, place));
         let steps: Vec<Step> = [&self.place.0[..], &place.0[..]].concat();
-        self.remark(line, Place(steps), outcome, text)
+        self.remark(line, FieldPath(steps), outcome, text)
     }
 
-    fn remark(&self, line: usize, place: Place, outcome: Outcome, text: String) -> Remark {
-        Remark { file: self.file.to_owned(), line, place, outcome, text }
+    fn remark(&self, line: usize, place: FieldPath, outcome: Outcome, text: String) -> Diagnostic {
+        Diagnostic { file: self.file.to_owned(), line, place, outcome, text }
     }
 }
 
@@ -186,17 +192,17 @@ mod tests {
         assert_eq!(declared.networks.keys().collect::<Vec<_>>(), ["front"]);
         assert_eq!(declared.services["web"].networks[0].network, "front");
         assert!(!declared.is_whole());
-        let remarks = declared.remarks.iter().map(|remark| format!("{:?} {remark}", remark.outcome));
+        let diagnostics = declared.diagnostics.iter().map(|remark| format!("{:?} {remark}", remark.outcome));
         assert_eq!(
-            remarks.collect::<Vec<_>>(),
+            diagnostics.collect::<Vec<_>>(),
             [
                 "Applied a.json:2: [0]: service web",
                 "Noted a.json:11: [0].Spec.EndpointSpec.Ports[0].Name: port names are ignored",
-                "Refused a.json:20: [1].Spec.TaskTemplate.ContainerSpec.Runtime: not supported by rswarm",
+                "Rejected a.json:20: [1].Spec.TaskTemplate.ContainerSpec.Runtime: not supported by rswarm",
                 "Noted b.json:2: skipping Docker's built-in network bridge, which rswarm does not need",
                 "Applied b.json:3: network front",
-                "Refused b.json:4: the network front is declared twice",
-                "Refused b.json:4: EOF while parsing an object at line 4 column 33",
+                "Rejected b.json:4: the network front is declared twice",
+                "Rejected b.json:4: EOF while parsing an object at line 4 column 33",
             ]
         );
     }

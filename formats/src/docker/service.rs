@@ -1,6 +1,6 @@
 //! The output for services.
 
-use super::declared::{Keys as _, Shown, shown, version};
+use super::declared::{Keys as _, ToValue, shown, version};
 use super::value::{Struct, Value};
 use rswarm_control::NetworkId;
 use rswarm_control::model::{Affinity, AffinityRule, ContainerSpec, EndpointSpec, EnvVar, HOST_NETWORK};
@@ -95,11 +95,11 @@ fn joined(task: &TaskSpec, endpoint: &EndpointSpec) -> Vec<Struct> {
 }
 
 pub(super) fn main_container(containers: &[ContainerSpec]) -> Option<Value> {
-    containers.first().map(Shown::shown)
+    containers.first().map(ToValue::shown)
 }
 
 pub(super) fn sidecars(containers: &[ContainerSpec]) -> Vec<Value> {
-    containers.iter().skip(1).map(Shown::shown).collect()
+    containers.iter().skip(1).map(ToValue::shown).collect()
 }
 
 pub(super) fn pinned_image(container: &ContainerSpec) -> String {

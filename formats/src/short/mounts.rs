@@ -133,9 +133,8 @@ impl ShortMount {
                 "" | "rw" | "z" | "Z" | "cached" | "delegated" | "consistent" => {}
                 other => {
                     let mode = Propagation::named(other);
-                    let wrong = || {
-                        format!("unknown mount option `{}`; expected ro, nocopy or rslave", shown(other))
-                    };
+                    let wrong =
+                        || format!("unknown mount option `{}`; expected ro, nocopy or rslave", shown(other));
                     mount.propagation = mode.ok_or_else(wrong)?;
                 }
             }
@@ -175,9 +174,8 @@ pub fn tmpfs(text: &str) -> Result<Mount, String> {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
     absolute(target)?;
     let (mut size_bytes, mut mode, mut exec, mut uid, mut gid) = (None, None, false, 0, 0);
-    let id = |text: &str| {
-        text.parse().map_err(|_| format!("`{}` is not a numeric user or group ID", shown(text)))
-    };
+    let id =
+        |text: &str| text.parse().map_err(|_| format!("`{}` is not a numeric user or group ID", shown(text)));
     for option in options.split(',') {
         match option.split_once('=').unwrap_or((option, "")) {
             ("size", size) => size_bytes = Some(parse_bytes(size)?),

@@ -68,15 +68,15 @@ fn project(line: &str) -> String {
     )
 }
 
-fn remarks(declared: &Declared, outcome: Outcome) -> Vec<String> {
-    let remarks = declared.remarks.iter().filter(|remark| remark.outcome == outcome);
-    remarks.map(ToString::to_string).collect()
+fn diagnostics(declared: &Declared, outcome: Outcome) -> Vec<String> {
+    let diagnostics = declared.diagnostics.iter().filter(|remark| remark.outcome == outcome);
+    diagnostics.map(ToString::to_string).collect()
 }
 
 /// The service `web` with one more key.
 fn web(line: &str) -> ServiceDraft {
     let mut declared = with(line);
-    assert_eq!(remarks(&declared, Outcome::Refused), [""; 0], "{line}");
+    assert_eq!(diagnostics(&declared, Outcome::Rejected), [""; 0], "{line}");
     declared.services.remove("shop_web").expect("the service")
 }
 
@@ -385,8 +385,8 @@ fn keys_without_effect_are_noted_and_impossible_ones_refused() {
         let name = key.path.strip_prefix("services.*.").filter(|name| !name.contains('.'));
         let Some(name) = name.filter(|_| key.outcome != Outcome::Applied) else { continue };
         let declared = with(&format!("{name}: anything"));
-        let found = declared.remarks.iter().find(|remark| remark.outcome == key.outcome);
-        let remark = found.unwrap_or_else(|| panic!("{name}: {:?}", declared.remarks));
+        let found = declared.diagnostics.iter().find(|remark| remark.outcome == key.outcome);
+        let remark = found.unwrap_or_else(|| panic!("{name}: {:?}", declared.diagnostics));
         assert_eq!(remark.line, 4, "{name}");
         assert!(key.remark.ends_with(&remark.text), "{name}: {}", remark.text);
         assert_eq!(declared.is_whole(), key.outcome == Outcome::Noted, "{name}");
@@ -397,34 +397,34 @@ fn keys_without_effect_are_noted_and_impossible_ones_refused() {
 #[test]
 fn refusals_say_what_to_do() {
     for (line, words) in [
-        ("imgae: x", "there is no such key; did you mean `image`?"),
-        ("ports: ['1-3:1-2']", "3 ports cannot be published for 2"),
-        ("ports: [80/sctp]", "there are tcp and udp"),
+        ("imgae: x", "unknown key; did you mean `image`?"),
+        ("ports: ['1-3:1-2']", "cannot map 3 published ports to 2"),
+        ("ports: [80/sctp]", "expected tcp or udp"),
         ("volumes: ['dta:/data']", "add it under `volumes:`; did you mean `data`?"),
-        ("volumes: [data]", "write `data:/PATH`"),
+        ("volumes: [data]", "use `data:/PATH`"),
         ("volumes: ['./src:/src']", "into the cluster: no such file"),
-        ("volumes: [{type: cluster, source: data, target: /data}]", "there are volume, bind and tmpfs"),
+        ("volumes: [{type: cluster, source: data, target: /data}]", "expected volume, bind or tmpfs"),
         ("networks: [back]", "add it under `networks:`"),
         ("networks: {front: {ipv4_address: 10.0.0.5}}", "`ipv4_address` needs a subnet"),
-        ("network_mode: 'service:db'", "let both join one network"),
+        ("network_mode: 'service:db'", "attach both to the same network"),
         ("secrets: [kee]", "did you mean `key`?"),
-        ("secrets: [{source: key, mode: 0999}]", "write them in octal"),
+        ("secrets: [{source: key, mode: 0999}]", "use octal"),
         ("depends_on: [dbb]", "the file has no service `dbb`; did you mean `db`?"),
-        ("deploy: {mode: bogus}", "possible is replicated or global"),
-        ("deploy: {mode: global, replicas: 2}", "one task on each node"),
+        ("deploy: {mode: bogus}", "expected replicated or global"),
+        ("deploy: {mode: global, replicas: 2}", "one task per node"),
         ("deploy: {placement: {constraints: [disk]}}", "has no operator"),
-        ("cpus: many", "is not a number of processors"),
+        ("cpus: many", "is not a number of CPUs"),
         ("env_file: none.env", "cannot read none.env: no such file"),
-        ("environment: x", "written KEY: VALUE"),
+        ("environment: x", "expected a mapping (KEY: VALUE)"),
         ("command: \"a 'b\"", "a quote is not closed"),
         ("tty: maybe", "neither true nor false"),
-        ("pid: 'service:db'", "cannot join another one's processes"),
-        ("x-api: root", "possible is viewer or admin or node"),
+        ("pid: 'service:db'", "cannot share a PID namespace"),
+        ("x-api: root", "expected viewer or admin or node"),
         ("x-http: ftp://a.test", "leave out the scheme"),
-        ("x-api: admin\n    deploy: {labels: {rswarm.api: viewer}}", "gives another role"),
+        ("x-api: admin\n    deploy: {labels: {rswarm.api: viewer}}", "conflicts with the role in the label"),
     ] {
         let declared = with(line);
-        let refused = remarks(&declared, Outcome::Refused);
+        let refused = diagnostics(&declared, Outcome::Rejected);
         assert!(refused.iter().any(|remark| remark.contains(words)), "{line}: {refused:?}");
         assert!(
             refused[0].starts_with("compose.yaml:") && refused[0].contains(": services.web"),
@@ -434,7 +434,7 @@ fn refusals_say_what_to_do() {
     }
     assert!(with("build: .").is_whole(), "there is an image");
     let built = declared("services:\n  web:\n    build: .\n");
-    let refused = remarks(&built, Outcome::Refused);
+    let refused = diagnostics(&built, Outcome::Rejected);
     assert!(refused.len() == 1 && refused[0].contains("push it to a registry"), "{refused:?}");
 }
 
@@ -463,8 +463,8 @@ secrets:
   key: {external: true}
 ",
     );
-    assert_eq!(remarks(&declared, Outcome::Refused), [""; 0]);
-    assert_eq!(remarks(&declared, Outcome::Noted), [""; 0], "nothing here needs attention");
+    assert_eq!(diagnostics(&declared, Outcome::Rejected), [""; 0]);
+    assert_eq!(diagnostics(&declared, Outcome::Noted), [""; 0], "nothing here needs attention");
     assert_eq!(declared.networks.keys().collect::<Vec<_>>(), ["edge", "shop_default"]);
     assert!(declared.networks.values().all(|network| network.prefix == Some(20)), "room for 4,000 addresses");
     let external =
@@ -491,8 +491,8 @@ secrets:
 fn names_that_the_cluster_cannot_have_are_refused() {
     for service in ["web-", "w+b"] {
         let declared = declared(&format!("services:\n  {service}:\n    image: nginx\n"));
-        let refused = remarks(&declared, Outcome::Refused).concat();
-        assert!(refused.contains(&format!("the service would be called `shop_{service}`")), "{refused}");
+        let refused = diagnostics(&declared, Outcome::Rejected).concat();
+        assert!(refused.contains(&format!("invalid service name `shop_{service}`")), "{refused}");
     }
 }
 
@@ -504,7 +504,7 @@ fn a_dot_in_a_key_becomes_a_dash_and_the_key_an_alias() {
     let long = declared(&format!("services:\n  {0}1: {{image: x}}\n  {0}2: {{image: x}}\n", "x".repeat(60)));
     assert_eq!(long.services.keys().map(String::len).collect::<Vec<_>>(), [63, 63]);
     let twice = declared("services:\n  a.b: {image: x}\n  a-b: {image: x}\n");
-    assert!(remarks(&twice, Outcome::Refused).concat().contains("the name of the service `a.b`"));
+    assert!(diagnostics(&twice, Outcome::Rejected).concat().contains("conflicts with the service `a.b`"));
 }
 
 #[test]
@@ -566,7 +566,7 @@ configs:
   site: {content: 'a: $$b', template_driver: golang, labels: {tier: front}}
 ",
     );
-    assert_eq!(remarks(&declared, Outcome::Refused), [""; 0]);
+    assert_eq!(diagnostics(&declared, Outcome::Rejected), [""; 0]);
     let contents = &declared.contents;
     let found = contents.iter().map(|content| (content.kind, content.name.as_str(), &content.bytes.0[..]));
     let expected: [(ContentKind, &str, &[u8]); 3] = [
@@ -579,13 +579,13 @@ configs:
     for (secret, words) in [
         ("{environment: NOPE}", "the variable `NOPE` is not set"),
         ("{file: none.txt}", "cannot read none.txt: no such file"),
-        ("{content: ''}", "a secret has at least one byte"),
-        ("{}", "a secret has one of `file`"),
-        ("{file: key.txt, environment: TOKEN}", "a secret has one of `file`"),
+        ("{content: ''}", "a secret must not be empty"),
+        ("{}", "a secret needs exactly one of `file`"),
+        ("{file: key.txt, environment: TOKEN}", "a secret needs exactly one of `file`"),
     ] {
-        let refused = remarks(
+        let refused = diagnostics(
             &self::declared(&format!("services: {{}}\nsecrets:\n  key: {secret}\n")),
-            Outcome::Refused,
+            Outcome::Rejected,
         );
         assert!(refused.concat().contains(words), "{secret}: {refused:?}");
     }
@@ -594,7 +594,7 @@ configs:
 #[test]
 fn a_file_beside_the_project_becomes_a_config() {
     let declared = with("volumes: ['./nginx.conf:/etc/nginx/nginx.conf:ro', './check.sh:/check']");
-    assert_eq!(remarks(&declared, Outcome::Refused), [""; 0]);
+    assert_eq!(diagnostics(&declared, Outcome::Rejected), [""; 0]);
     let configs = &declared.services["shop_web"].spec.task.containers[0].profile.configs;
     let program = ContentFile { mode: 0o555, ..file("shop_check.sh", "/check") };
     assert_eq!(*configs, [file("shop_nginx.conf", "/etc/nginx/nginx.conf"), program]);
@@ -629,16 +629,16 @@ fn a_service_ends_if_another_waits_for_its_end() {
     };
     let declared = project("");
     assert_eq!(declared.services["shop_setup"].spec.task.restart.condition, RestartCondition::OnFailure);
-    let refused = remarks(&project("restart: always"), Outcome::Refused).concat();
-    assert!(refused.contains("never lets the service end"), "{refused}");
+    let refused = diagnostics(&project("restart: always"), Outcome::Rejected).concat();
+    assert!(refused.contains("prevents the service from completing"), "{refused}");
 }
 
 #[test]
 fn services_that_wait_for_each_other_are_refused_with_their_path() {
     let service = |name: &str, waits: &str| format!("  {name}:\n    image: x\n    depends_on: [{waits}]\n");
     let project = [service("a", "b"), service("b", "c, d"), service("c", ""), service("d", "b")].concat();
-    let refused = remarks(&declared(&format!("services:\n{project}")), Outcome::Refused);
-    assert_eq!(refused, ["compose.yaml:5: services.b: the service waits for itself: b → d → b"]);
+    let refused = diagnostics(&declared(&format!("services:\n{project}")), Outcome::Rejected);
+    assert_eq!(refused, ["compose.yaml:5: services.b: dependency cycle: b → d → b"]);
 }
 
 #[test]
@@ -655,16 +655,16 @@ fn variables_in_files_may_use_others() {
     let web = &declared.services["shop_web"].spec.task.containers[0];
     let expected = env(&[("A", "file"), ("B", "file/abc"), ("LEVEL", "debug"), ("PASSWORD", "pa")]);
     assert_eq!(web.env, expected);
-    let notes = remarks(&declared, Outcome::Noted).concat();
-    assert!(notes.contains("more.env: line 2: a `$` begins a variable that is not set"), "{notes}");
+    let notes = diagnostics(&declared, Outcome::Noted).concat();
+    assert!(notes.contains("more.env: line 2: `$` refers to an unset variable"), "{notes}");
 }
 
 #[test]
 fn numbers_that_docker_would_change_are_noted() {
-    let mut notes = remarks(&with("environment: {A: 0440, B: 1.50, C: '0440', D: 12}"), Outcome::Noted);
+    let mut notes = diagnostics(&with("environment: {A: 0440, B: 1.50, C: '0440', D: 12}"), Outcome::Noted);
     notes.retain(|note| note.contains("environment"));
     assert_eq!(notes.len(), 2, "{notes:?}");
-    assert!(notes[0].contains("`0440`, while Docker Swarm makes `288`"), "{notes:?}");
+    assert!(notes[0].contains("`0440`, but Docker Swarm converts it to `288`"), "{notes:?}");
 }
 
 #[test]
@@ -676,7 +676,7 @@ fn the_manual_lists_all_keys() {
             let outcome = match key.outcome {
                 Outcome::Applied => "applied",
                 Outcome::Noted => "noted",
-                Outcome::Refused => "refused",
+                Outcome::Rejected => "refused",
             };
             format!("| `{}` | {outcome} | {} |", key.path, key.remark).replace("|  |", "| |")
         })

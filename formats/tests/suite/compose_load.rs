@@ -43,8 +43,8 @@ fn whole(text: &str) -> String {
 /// The refusals of one file, as the user sees them.
 fn refusals(text: &str) -> Vec<String> {
     match load(&files(&[("compose.yaml", text)]), &options(&["compose.yaml"], &[])) {
-        Loading::Refused(remarks) => {
-            let refused = remarks.iter().filter(|remark| remark.outcome == Outcome::Refused);
+        Loading::Rejected(diagnostics) => {
+            let refused = diagnostics.iter().filter(|remark| remark.outcome == Outcome::Rejected);
             refused.map(ToString::to_string).collect()
         }
         other => panic!("{text}: {other:?}"),
@@ -103,12 +103,15 @@ fn mistakes_are_refused_with_line_and_cure() {
         ("services:\n\tweb:\n", "compose.yaml:2: the line is indented with a tab"),
         (
             "services:\n  web:\n    image:nginx\n",
-            "compose.yaml:3: services.web: a service is a mapping; a space is missing",
+            "compose.yaml:3: services.web: a service must be a mapping; a space is missing",
         ),
-        ("services:\n  a: {image: x}\n  a: {image: y}\n", "compose.yaml:3: `a` stands here and in line 2"),
+        (
+            "services:\n  a: {image: x}\n  a: {image: y}\n",
+            "compose.yaml:3: duplicate key `a`, first defined on line 2",
+        ),
         ("", "compose.yaml:1: the file is empty"),
-        ("- a\n", "compose.yaml:1: this is no Compose file"),
-        ("services: [web]\n", "compose.yaml:1: services: the services are a mapping"),
+        ("- a\n", "compose.yaml:1: not a Compose file"),
+        ("services: [web]\n", "compose.yaml:1: services: `services` must be a mapping"),
         (
             "services:\n  a:\n    image: ${IMAGE:?which one}\n",
             "compose.yaml:3: services.a.image: the variable `IMAGE` is required and not set, or empty: which one",
@@ -118,12 +121,15 @@ fn mistakes_are_refused_with_line_and_cure() {
             "compose.yaml:3: services.a.command: `${` begins a variable that no `}` ends",
         ),
         ("services:\n  a: {extends: b}\n", "compose.yaml:2: `compose.yaml` has no service `b`"),
-        ("services:\n  a: {extends: b}\n  b: {extends: a}\n", "services extend each other without end"),
-        ("include: [compose.yaml]\n", "files include each other without end"),
-        ("include: ['https://example.com/x.yaml']\n", "is not on this computer"),
+        ("services:\n  a: {extends: b}\n  b: {extends: a}\n", "circular or too deeply nested `extends`"),
+        ("include: [compose.yaml]\n", "circular or too deeply nested `include`"),
+        (
+            "include: ['https://example.com/x.yaml']\n",
+            "remote file `https://example.com/x.yaml` is not supported",
+        ),
         (
             "services:\n  a: {depends_on: [b]}\n  b: {profiles: [test]}\n",
-            "compose.yaml:2: services.a.depends_on: `a` depends on `b`, which only the profile `test` has",
+            "compose.yaml:2: services.a.depends_on: `a` depends on `b`, which is only enabled by the profile `test`",
         ),
     ] {
         let refusals = refusals(text);
@@ -136,8 +142,8 @@ fn an_unset_variable_becomes_nothing_with_a_remark() {
     let files = files(&[("compose.yaml", "services:\n  a:\n    image: x$NONE\n    user: $NONE${EMPTY}\n")]);
     let project = project(&files, &options(&["compose.yaml"], &[]));
     assert_eq!(write(&project.root), "services:\n  a:\n    image: x\n    user: \"\"\n");
-    let remarks: Vec<String> = project.remarks.iter().map(ToString::to_string).collect();
-    let [remark] = remarks.as_slice() else { panic!("{remarks:?}") };
+    let diagnostics: Vec<String> = project.diagnostics.iter().map(ToString::to_string).collect();
+    let [remark] = diagnostics.as_slice() else { panic!("{diagnostics:?}") };
     assert!(
         remark.starts_with("compose.yaml:3: services.a.image: the variable `NONE` is not set"),
         "{remark}"
@@ -153,7 +159,7 @@ fn variables_can_stay_as_they_are_written() {
     let Loading::Done(project) = load_unresolved(&files, &options(&["compose.yaml"], &[])) else {
         panic!("nothing is missing")
     };
-    assert_eq!((write_unresolved(&project.root).as_str(), project.remarks.len()), (text, 0));
+    assert_eq!((write_unresolved(&project.root).as_str(), project.diagnostics.len()), (text, 0));
 }
 
 #[test]
@@ -215,10 +221,10 @@ secrets:
     let needs = ["base/web.yaml", "parts/db/compose.yaml"].map(str::to_owned);
     assert_eq!(load(&files, &options), Loading::Needs(needs.into()));
     files.missing.insert("base/web.yaml".to_owned(), "no such file".to_owned());
-    let Loading::Refused(remarks) = load(&files, &options) else { panic!("a file is missing") };
+    let Loading::Rejected(diagnostics) = load(&files, &options) else { panic!("a file is missing") };
     assert!(
-        remarks[0].to_string().contains("compose.yaml:5: cannot read `base/web.yaml`: no such file"),
-        "{remarks:?}"
+        diagnostics[0].to_string().contains("compose.yaml:5: cannot read `base/web.yaml`: no such file"),
+        "{diagnostics:?}"
     );
 }
 
@@ -311,8 +317,8 @@ proptest! {
         bytes.truncate(1 + length.index(bytes.len()));
         let mut files = files(&[]);
         files.contents.insert("compose.yaml".to_owned(), bytes);
-        if let Loading::Refused(remarks) = load(&files, &options(&["compose.yaml"], &[])) {
-            prop_assert!(remarks.iter().any(|remark| remark.outcome == Outcome::Refused));
+        if let Loading::Rejected(diagnostics) = load(&files, &options(&["compose.yaml"], &[])) {
+            prop_assert!(diagnostics.iter().any(|remark| remark.outcome == Outcome::Rejected));
         }
     }
 

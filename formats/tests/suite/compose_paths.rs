@@ -34,7 +34,7 @@ fn declare(services: &str, existing: Existing) -> Declared {
 
 /// The mounts of service `a`, or the reason why it is refused.
 fn mounts(declared: &Declared) -> String {
-    if let Some(refusal) = declared.remarks.iter().find(|remark| remark.outcome == Outcome::Refused) {
+    if let Some(refusal) = declared.diagnostics.iter().find(|remark| remark.outcome == Outcome::Rejected) {
         return refusal.text.clone();
     }
     let container = &declared.services["s_a"].spec.task.containers[0];

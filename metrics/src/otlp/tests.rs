@@ -1,7 +1,7 @@
 //! Requests for OpenTelemetry about the small cluster of the other metrics.
 
 use super::messages::{Attribute, Metric, Point, Resource};
-use super::{Update, Progress, events, measured, rollouts};
+use super::{Progress, Update, events, measured, rollouts};
 use crate::tests::facts;
 use expect_test::expect;
 use rswarm_control::{ServiceId, TaskId};

@@ -1,9 +1,10 @@
 //! The task that owns all parts of the overlay. It processes calls, tables and events sequentially, and reconciles the
 //! kernel with them.
 
+mod links;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
     net::Ipv4Addr,
     path::PathBuf,
     sync::{Arc, PoisonError},
@@ -17,10 +18,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{
-    Attach, Call, Error, Event, Joined, NETWORKS, SANDBOXES, Status, file_names, network_pin,
-    networks::Networks, sandbox_pin,
-};
+use super::{Call, Error, Event, Status, networks::Networks, sandbox_pin};
 use crate::{
     decide::{
         balance,
@@ -33,7 +31,7 @@ use crate::{
     device::{chain, netns::Netns},
     host::HostWatch,
     ingress::{self, PortEvent, Ports},
-    network::{self, Attachment, Backends, GatewayPorts, Sandbox, Spec, Uplink, Vip},
+    network::{self, Backends, GatewayPorts, Sandbox, Vip},
     peer::{self, Mesh},
     resolver::Resolver,
     supervisor::Supervised,
@@ -487,165 +485,6 @@ impl Reconciler {
         }
     }
 
-    async fn ensure_network(&mut self, id: NetworkId) -> Result<Arc<network::Network>, Error> {
-        let (spec, internal) = {
-            let view = self.view.borrow();
-            let network = view.table.network(id).ok_or(Error::UnknownNetwork(id))?;
-            let spec = Spec {
-                pin: network_pin(&self.run_dir, id),
-                subnet: network.subnet,
-                prefix_len: network.prefix,
-                gateway: network.gateway,
-                mtu: u32::from(network.mtu),
-                queues: 1,
-            };
-            (spec, network.internal)
-        };
-        if let Some(network) = self.networks.get(id) {
-            if *network.spec() == spec {
-                return Ok(network);
-            }
-            // The descriptor is closed by the data thread; until then the TUN is busy, and this is tried
-            // again.
-            self.mesh.remove_device(id);
-            self.networks.remove(id);
-        }
-        let mtu = spec.mtu;
-        let (network, tun) = network::Network::ensure(spec).await?;
-        if let Some(uplink) = self.uplink(id).filter(|_| !internal) {
-            uplink.ensure(network.links(), mtu).await?;
-            self.sync_host(FIREWALL_TIMEOUT).await;
-        }
-        for queue in tun {
-            self.mesh.add_device(id, queue);
-        }
-        let network = Arc::new(network);
-        self.networks.insert(id, network.clone());
-        Ok(network)
-    }
-
-    async fn remove_network(&mut self, id: NetworkId) -> Result<(), Error> {
-        self.mesh.remove_device(id);
-        self.networks.remove(id);
-        if let Some(uplink) = self.uplink(id) {
-            uplink.remove(None).await?;
-        }
-        network::Network::remove(&network_pin(&self.run_dir, id)).await?;
-        Ok(())
-    }
-
-    async fn sync_host(&self, timeout: Duration) {
-        if let Some(rules) = &self.host_rules {
-            rules.sync(timeout).await;
-        }
-    }
-
-    /// A container's attachment to the `number`-th of its networks.
-    fn attachment(&self, networks: &[(NetworkId, Ipv4Addr)], number: usize) -> Attachment {
-        // A network that is missing from a remembered table keeps the route that it may have.
-        let has_egress =
-            |(id, _): &(NetworkId, Ipv4Addr)| self.desired.network(*id).is_none_or(|its| !its.internal);
-        let default = networks.iter().position(has_egress).unwrap_or(0);
-        self.networks.set_default_route(networks[number], networks[default]);
-        Attachment {
-            link: format!("eth{number}"),
-            address: networks[number].1,
-            default_route: number == default,
-        }
-    }
-
-    fn uplink(&self, id: NetworkId) -> Option<Uplink> {
-        let host = self.host.clone()?;
-        Some(Uplink { host, id: format!("{}/{id}", self.node) })
-    }
-
-    /// Attaches a container. One that `resumes` is running already, so whatever fails now is tried again
-    /// later.
-    async fn join(&mut self, attach: Attach, resumes: bool) -> Result<Joined, Error> {
-        let Attach { sandbox: name, networks, upstreams } = attach;
-        if name.is_empty() || name.contains('/') || name.starts_with('.') {
-            return Err(Error::Name(name));
-        }
-        // An address belongs to one container. The previous one has exited, and must not keep responding for it.
-        let attached = self.sandboxes.iter().map(|(other, attached)| (other, &attached.networks));
-        let others = attached.chain(&self.retired).filter(|(other, _)| **other != name);
-        let former = others.filter(|(_, addresses)| addresses.iter().any(|entry| networks.contains(entry)));
-        for former in former.map(|(other, _)| other.clone()).collect::<BTreeSet<_>>() {
-            self.remove_sandbox(&former).await?;
-        }
-        self.retired.remove(&name);
-        let pin = sandbox_pin(&self.run_dir, &name);
-        let sandbox = Sandbox::ensure(&name, &pin).await?;
-        for ((id, _), number) in networks.iter().zip(0..) {
-            let attached = match self.ensure_network(*id).await {
-                Ok(network) => {
-                    network.attach(&sandbox, &self.attachment(&networks, number)).await.map_err(Into::into)
-                }
-                Err(error) => Err(error),
-            };
-            match attached {
-                // A table remembered from before the restart may be older than the container.
-                Err(Error::UnknownNetwork(_)) if resumes => {}
-                Err(error) if resumes => self.problem(*id, &error),
-                attached => attached?,
-            }
-        }
-        // Done before the container can send, so that no packet meets a network without its services.
-        self.render().await;
-        let ids = networks.to_vec();
-        let (dns, resolver) = (self.stop.child_token(), self.resolver.clone());
-        let (dns_ready, served) = oneshot::channel();
-        let before = self.sandboxes.remove(&name);
-        let (stop, container) = (dns.clone(), name.clone());
-        let opening = self.tracker.spawn(async move {
-            if let Some(before) = before {
-                before.dns.cancel();
-                // Otherwise its sockets would replace the new ones.
-                let _ = before.opening.await;
-            }
-            let open = async {
-                let left = resolver.left(&container);
-                let opened = tokio::task::spawn_blocking(move || sandbox.open_dns(left)).await;
-                let sockets = opened.map_err(|source| Error::Io {
-                    what: "open the DNS server's sockets".into(),
-                    source: source.into(),
-                })??;
-                resolver.serve(&container, ids, upstreams, sockets, stop).map_err(|source| Error::Io {
-                    what: format!("serve DNS for container {container}"),
-                    source,
-                })
-            };
-            let _ = dns_ready.send(open.await);
-        });
-        self.sandboxes.insert(name, Attached { networks, dns, opening });
-        Ok(Joined { netns: pin, served })
-    }
-
-    async fn detach(&mut self, name: &str) -> Result<(), Error> {
-        if name.is_empty() || name.contains('/') || name.starts_with('.') {
-            return Err(Error::Name(name.to_owned()));
-        }
-        self.remove_sandbox(name).await?;
-        self.reconcile().await;
-        Ok(())
-    }
-
-    async fn remove_sandbox(&mut self, name: &str) -> Result<(), Error> {
-        if let Some(attached) = self.sandboxes.get(name) {
-            attached.dns.cancel();
-            self.networks.forget_default_routes(&attached.networks);
-            for ((id, _), number) in attached.networks.iter().zip(0..) {
-                if let Some(network) = self.networks.get(*id) {
-                    network.detach(name, &format!("eth{number}")).await?;
-                }
-            }
-        }
-        Sandbox::remove(&sandbox_pin(&self.run_dir, name)).await?;
-        self.sandboxes.remove(name);
-        self.retired.remove(name);
-        Ok(())
-    }
-
     async fn status(&self) -> Status {
         let counters = self.mesh.counters();
         let generation = self.view.borrow().table.generation;
@@ -670,41 +509,6 @@ impl Reconciler {
                 .collect(),
             restarts: counters.restarts(),
         }
-    }
-
-    async fn purge(&mut self) -> Result<(), Error> {
-        for attached in std::mem::take(&mut self.sandboxes).into_values() {
-            attached.dns.cancel();
-        }
-        let listed = |directory: &str| {
-            let path = self.run_dir.join(directory);
-            file_names(&path).map_err(|source| Error::Io { what: format!("list {}", path.display()), source })
-        };
-        for name in listed(SANDBOXES)? {
-            Sandbox::remove(&sandbox_pin(&self.run_dir, &name)).await?;
-        }
-        let mut networks = self.networks.ids();
-        networks.extend(self.pinned_networks());
-        for id in networks {
-            self.remove_network(id).await?;
-        }
-        self.sync_host(FIREWALL_CLEANUP_TIMEOUT).await;
-        for directory in [NETWORKS, SANDBOXES] {
-            let path = self.run_dir.join(directory);
-            match std::fs::remove_dir(&path) {
-                Err(source) if source.kind() != io::ErrorKind::NotFound => {
-                    return Err(Error::Io { what: format!("remove {}", path.display()), source });
-                }
-                Ok(()) | Err(_) => {}
-            }
-        }
-        Ok(())
-    }
-
-    fn pinned_networks(&self) -> BTreeSet<NetworkId> {
-        // A directory that cannot be listed contains nothing to adopt.
-        let names = file_names(&self.run_dir.join(NETWORKS)).unwrap_or_default();
-        names.iter().filter_map(|name| NetworkId::new(u32::from_str_radix(name, 16).ok()?)).collect()
     }
 }
 

@@ -2,8 +2,8 @@
 
 use rswarm_containers::wall_clock;
 use rswarm_control::level;
+use rswarm_control::monotonic;
 use rswarm_control::state::State;
-use rswarm_control::steady;
 use rswarm_control::time::Timestamp;
 use rustix::time::{ClockId, clock_gettime};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -77,7 +77,7 @@ impl MonotonicClock {
     ) -> Timestamp {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let before = last.map(|(then, time_us)| (at.saturating_duration_since(then), time_us));
-        let time = steady::time_us(before, wall, seen, just_started);
+        let time = monotonic::time_us(before, wall, seen, just_started);
         *last = Some((at, time));
         Timestamp(time / 1000)
     }

@@ -3,7 +3,7 @@
 use crate::clock;
 use crate::identity::ca;
 use anyhow::{Context as _, Result, ensure};
-use rswarm_control::admission::Refused;
+use rswarm_control::admission::Rejection;
 use rswarm_control::certificates;
 use rswarm_control::model::ACME_LABEL;
 use rswarm_control::route_status::HostsCertificate;
@@ -28,7 +28,7 @@ pub fn all(state: &State) -> (Vec<HostsCertificate>, Vec<(String, String)>) {
 }
 
 /// Rejects changes that would store a certificate that gateways cannot use.
-pub fn check(state: &State, changes: &[Change]) -> Result<(), Refused> {
+pub fn check(state: &State, changes: &[Change]) -> Result<(), Rejection> {
     for (name, bytes, is_renewed) in certificates::stored_by(state, changes) {
         let checked = parse(name, bytes, is_renewed, true).and_then(|certificate| {
             let now = clock::now().0 / 1000;
@@ -37,7 +37,7 @@ pub fn check(state: &State, changes: &[Change]) -> Result<(), Refused> {
             Ok(())
         });
         checked.map_err(|error| {
-            Refused::Invalid(format!(
+            Rejection::Invalid(format!(
                 "secret {name} is not a usable certificate: {error:#}; it must hold the certificate, its chain and its \
                  private key, as in `cat fullchain.pem key.pem`"
             ))

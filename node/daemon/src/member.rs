@@ -8,7 +8,7 @@ mod renewal;
 mod roots;
 mod uploads;
 
-use crate::agent::{self, Agent, SeatStatus};
+use crate::agent::{self, Agent, MemberStatus};
 use crate::blobs::{Keeper, Nodes};
 use crate::host::HostServices;
 use crate::identity::tls::Credentials;
@@ -29,7 +29,7 @@ use rswarm_control::level;
 use rswarm_control::model::{ApiSocket, Role};
 use rswarm_netoverlay::Sockets;
 use rswarm_proto::errors;
-use rswarm_raft::Incarnation;
+use rswarm_raft::ClusterEpoch;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -69,7 +69,7 @@ pub struct Member {
     /// The reason why the manager's log was lost, while it waits for a new Raft member ID.
     lost: Mutex<Option<String>>,
     /// The state of this manager's Raft membership, which the agent reports to the leader.
-    seat_status: watch::Sender<SeatStatus>,
+    member_status: watch::Sender<MemberStatus>,
     /// Set when the cluster rejects this node in its current role.
     refused: watch::Sender<Option<Denial>>,
 }
@@ -109,7 +109,7 @@ impl Member {
         };
         let stop = CancellationToken::new();
         let tracker = TaskTracker::new();
-        let superseded = identity.superseded.map(Incarnation);
+        let superseded = identity.superseded.map(ClusterEpoch);
         let (refused, _) = watch::channel(superseded.map(Denial::outdated));
         let state_dir = host_services.config.state_dir.clone();
 
@@ -140,15 +140,15 @@ impl Member {
             }
             (None, None) => None,
         };
-        let (seat_status, status_receiver) =
-            watch::channel(manager_role::seat_status(&identity, lost.is_some()));
+        let (member_status, status_receiver) =
+            watch::channel(manager_role::member_status(&identity, lost.is_some()));
         let agent = Agent::start(agent::Settings {
             host_services: host_services.clone(),
             node,
             identity: identity.clone(),
             credentials: credentials.clone(),
             dialer: dialer.clone(),
-            seat_status: status_receiver,
+            member_status: status_receiver,
             stop: stop.child_token(),
             tracker: tracker.clone(),
         });
@@ -177,7 +177,7 @@ impl Member {
             renewing: tokio::sync::Mutex::new(()),
             changing: tokio::sync::Mutex::new(()),
             lost: Mutex::new(lost),
-            seat_status,
+            member_status,
             refused,
         });
         serve(&member, listener)?;
@@ -419,10 +419,7 @@ impl FindLeader for Member {
                 let managers: Vec<&str> = managers.iter().map(|manager| manager.addr.as_str()).collect();
                 let named =
                     if managers.is_empty() { String::new() } else { format!(" ({})", managers.join(", ")) };
-                return Err(Status::failed_precondition(format!(
-                    "{}: run the command on a manager{named}, or promote this node from one with `rswarm node promote`",
-                    errors::IS_WORKER
-                )));
+                return Err(errors::Reason::NotManager.status(&format!(": run the command on a manager{named}, or promote this node from one with `rswarm node promote`")));
             };
             let log = manager.cluster().log().clone();
             let (mut status, mut leadership) = (log.watch(), manager.watch_leadership());
@@ -472,7 +469,7 @@ impl FindLeader for Member {
                 let another = now.leader.as_ref().is_some_and(|leader| leader.node != node);
                 if another
                     || now
-                        .quorum_heard_at
+                        .quorum_seen_at
                         .is_some_and(|at| at.elapsed() > now.heartbeat * LEADER_LOST_HEARTBEATS)
                 {
                     return;

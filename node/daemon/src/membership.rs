@@ -68,10 +68,8 @@ impl Daemon {
     pub fn member(&self) -> Result<Arc<Member>, Status> {
         match self.membership() {
             Membership::Active(member) => Ok(member),
-            Membership::Inactive => Err(Status::failed_precondition(format!(
-                "{}: create one with `rswarm init`, or join one with `rswarm join`",
-                errors::NO_CLUSTER
-            ))),
+            Membership::Inactive => Err(errors::Reason::NoCluster
+                .status(": create one with `rswarm init`, or join one with `rswarm join`")),
             Membership::Failed(why) => Err(Status::failed_precondition(format!(
                 "this node cannot participate in its cluster: {why} (use `rswarm leave --force` to leave the cluster)"
             ))),
@@ -102,7 +100,7 @@ impl Daemon {
             Ok(Some(member)) => Membership::Active(member),
             Ok(None) => Membership::Inactive,
             Err(error) => {
-                let message = errors::words(&error);
+                let message = errors::message(&error);
                 if last_error.as_ref() != Some(&message) {
                     tracing::error!(error = message, "cannot participate in the cluster");
                     *last_error = Some(message.clone());

@@ -16,9 +16,9 @@ fn a_service_that_fails_does_not_hide_the_others() {
     let told = deployed(file, &[]);
     for part in [
         "service web created\n",
-        "web: converged, 2 of 2 tasks run (",
+        "web: converged, 2 of 2 tasks running (",
         "  broken.1  failed on n1: exited with 3: no such table\n",
-        "Error: `broken` does not converge (task broken.1): exited with 3: no such table\n",
+        "Error: `broken` failed to converge (task broken.1): exited with 3: no such table\n",
         "--- exit 3\n",
     ] {
         assert!(told.contains(part), "`{part}` is not in {told}");

@@ -100,8 +100,8 @@ fn certificates_of_traefik_are_taken_over_and_not_ordered_again() {
     let file = room.path("acme.json");
     std::fs::write(&file, json!({ "le": { "Certificates": [stored] } }).to_string()).expect("a file");
     let file = file.to_str().expect("a readable path");
-    assert_eq!(node.rswarm(&["http", "import", file]).done(), "a.test: taken over\n");
-    assert_eq!(node.rswarm(&["http", "import", file]).done(), "a.test: has a certificate already\n");
+    assert_eq!(node.rswarm(&["http", "import", file]).done(), "a.test: imported\n");
+    assert_eq!(node.rswarm(&["http", "import", file]).done(), "a.test: already has a certificate\n");
     order(&node);
     let create = ["service", "create", "-q", "--name", "web", "--http", "a.test", "--http", "b.test"];
     node.rswarm(&[&create[..], &["--http", "c.test", "rswarm/demo"]].concat()).done();
@@ -152,7 +152,7 @@ fn an_authority_that_is_busy_is_left_alone_and_the_status_says_until_when() {
     let problems = |node: &Node<'_>| node.rswarm(&["status"]).out;
     node.until("the failure is shown", |node| problems(node).contains("a.test has no certificate"));
     let told = problems(&node);
-    assert!(told.contains("too many orders") && told.contains("the next attempt is in 10 min"), "{told}");
+    assert!(told.contains("too many orders") && told.contains("retrying in 10 min"), "{told}");
     assert!(authority.orders().is_empty());
 }
 

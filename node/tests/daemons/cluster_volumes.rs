@@ -44,7 +44,7 @@ fn files_survive_an_import_a_move_and_an_export() {
     fs::write(&file, format!("services: {{db: {service}}}\nvolumes: {{data: {{external: true}}}}"))
         .expect("a file");
     let deploy = format!("stack deploy --detach=false -c {} shop", file.display());
-    run(first, &deploy).refused(1, &["does not have: volume data", "volume import data"]);
+    run(first, &deploy).refused(1, &["external objects not found: volume data", "volume import data"]);
     run(first, &format!("volume import data {}", source.display())).done();
     run(first, &deploy).done();
 
@@ -91,7 +91,7 @@ fn up_keeps_data_as_compose_does() {
     up(1).done();
     up(2).done();
     let swarm = run(&node, &format!("service create --name plain {IMAGE} /data/1"));
-    assert!(swarm.err.contains("plain loses the files in /data, a VOLUME of its image"), "{}", swarm.err);
+    assert!(swarm.err.contains("plain loses the data in /data, a VOLUME of its image"), "{}", swarm.err);
     assert!(host.is_dir() && ["/data/1", "/data/2", "/uploads/1"].into_iter().all(has));
 
     // A directory that has disappeared may be a disk that is not mounted.
@@ -138,7 +138,7 @@ fn an_external_volume_comes_from_docker() {
     fs::write(&file, format!("services: {{db: {service}}}\nvolumes: {{data: {{external: true}}}}"))
         .expect("a file");
     let up = format!("up -p shop -f {}", file.display());
-    run(&node, &up).refused(1, &["does not have: volume data"]);
+    run(&node, &up).refused(1, &["external objects not found: volume data"]);
     let path = room.path("docker").display().to_string();
     node.rswarm_with(&["volume", "import", "--from-docker", "data", "old"], &[("PATH", &path)]).done();
     run(&node, &up).done();

@@ -89,7 +89,7 @@ fn devices_are_given_by_name_and_by_number(node: &Node<'_>) {
         ["there is no device example.com/thing=c on 1 node", "has example.com/thing=a, example.com/thing=b"];
     node.rswarm(&[&create[..], &["rswarm/demo"]].concat()).refused(6, &words);
     node.rswarm(&["service", "create", "--device", "thing=c", "rswarm/demo"])
-        .refused(1, &["neither an absolute path nor a name as in vendor.com/class=name"]);
+        .refused(1, &["neither an absolute path nor a CDI name such as vendor.com/class=name"]);
 }
 
 #[test]
@@ -137,8 +137,5 @@ fn a_daemon_without_its_runtime_says_so_and_ends() {
     let output = room.netns.run(|| command.output()).expect("the namespace").expect("the binary runs");
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success());
-    assert!(
-        said.contains("the container runtime /no/such/runc cannot be used: there is no such program"),
-        "{said}"
-    );
+    assert!(said.contains("the container runtime /no/such/runc cannot be used: no such file"), "{said}");
 }

@@ -93,6 +93,7 @@ fn a_pull_that_runs_out_of_space_removes_old_revisions_or_is_reported() {
     deploy(&name);
     worker.until("the oldest image has made room", |node| has(node, &digest) && !has(node, &oldest.1));
     deploy(&offer("4", 60).0);
-    manager
-        .until("status reports the disk", |node| node.rswarm(&["status"]).out.contains("no room for image"));
+    manager.until("status reports the disk", |node| {
+        node.rswarm(&["status"]).out.contains("not enough disk space for image")
+    });
 }

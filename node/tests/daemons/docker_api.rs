@@ -312,10 +312,10 @@ fn a_worker_reads_the_logs_of_its_own_tasks_and_the_events_of_the_cluster() {
     let output = read("/services/web/logs");
     let (of_own, of_other): (Vec<&str>, Vec<&str>) = output.lines().partition(|line| line.contains(&own));
     assert!(of_own.iter().any(|line| line.contains("HTTP on port")), "{output}");
-    assert!(matches!(of_other[..], [note] if note.contains(&other) && note.contains("left out")), "{output}");
+    assert!(matches!(of_other[..], [note] if note.contains(&other) && note.contains("omitted")), "{output}");
     assert!(read(&format!("/tasks/{own}/logs")).contains("HTTP on port"));
     let refusal = format!("/tasks/{other}/logs?stdout=1");
-    refused(worker, "GET", &refusal, &Json::Null, 403, "a worker reads the logs of its own tasks only");
+    refused(worker, "GET", &refusal, &Json::Null, 403, "a worker can only read the logs of its own tasks");
 
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("a time after 1970").as_secs();
     let wanted = filters(&json!({ "type": ["service"], "event": ["create"] }));

@@ -16,7 +16,7 @@ fn an_agent_on_every_nodes_own_network_opens_its_ports_on_the_node() {
         .refused(1, &["network host: port 80 cannot be published"]);
     let port = "published=80,target=80,mode=host";
     let created = node.rswarm(&[&create[..], &["--publish", port, "rswarm/demo"]].concat());
-    assert!(created.err.contains("the program opens its ports on the node itself"), "{created}");
+    assert!(created.err.contains("the container listens directly on the node"), "{created}");
     created.done();
     node.until("the agent answers on its node", |_| answer(&room).starts_with("HTTP/1.1 200"));
     let shown = node.rswarm(&["service", "inspect", "--pretty", "agent"]).done();

@@ -28,9 +28,9 @@ fn a_service_answers_at_its_route_and_the_gateway_outlives_the_daemon() {
     node.until("the service answers", |_| ask(&room, "a.test") == "HTTP/1.1 200 OK");
     assert_eq!(ask(&room, "b.test"), "HTTP/1.1 404 Not Found");
     node.rswarm(&["service", "create", "--name", "other", "--http", "A.test", "rswarm/demo"])
-        .refused(1, &["service web answers a.test already"]);
+        .refused(1, &["service web already serves a.test"]);
     let why = node.rswarm(&["http", "why", "http://a.test/x"]).done();
-    assert_eq!(why, "a.test leads to service web, port 80.\n");
+    assert_eq!(why, "a.test routes to service web, port 80.\n");
 
     node.stop();
     assert_eq!(ask(&room, "b.test"), "HTTP/1.1 404 Not Found", "the gateway is still there");
@@ -113,7 +113,7 @@ fn a_request_to_another_node_outlives_both_daemons() {
     nodes[0].rswarm(&[&create[..], &["rswarm/demo"]].concat()).done();
     nodes[0].until("the service answers", |_| ask(&room, "a.test") == "HTTP/1.1 200 OK");
     let listed = nodes[0].rswarm(&["http", "ls"]);
-    assert!(listed.err.contains("left out: requests are answered by"), "{listed}");
+    assert!(listed.err.contains("HTTP is disabled on"), "{listed}");
     // The network's own address is its first. The gateway has another as soon as both nodes know it.
     nodes[0].until("the gateway connects from its own address", |_| {
         let answer = room.exchange(80, "GET /", "a.test");
@@ -235,7 +235,7 @@ fn a_node_that_is_left_out_answers_no_requests() {
     node.rswarm(&["node", "update", "--http=false", "self"]).done();
     node.until("port 80 is free", |_| ask(&room, "a.test").is_empty());
     let listed = node.rswarm(&["http", "ls"]);
-    assert!(listed.err.contains("requests are answered by no node"), "{listed}");
+    assert!(listed.err.contains("requests are served by no node"), "{listed}");
     node.rswarm(&["node", "update", "--http", "self"]).done();
     node.until("the service answers again", |_| ask(&room, "a.test") == "HTTP/1.1 200 OK");
 }

@@ -140,7 +140,7 @@ fn a_node_with_damaged_blobs_is_found_out_and_not_asked_again() {
 
     pull(&nodes[1], &x);
     assert_eq!(times(&registry, &x_layers[0]), 2);
-    assert!(nodes[1].log().contains("has damaged blobs and is not asked any more"), "{}", nodes[1].log());
+    assert!(nodes[1].log().contains("sent a corrupt blob; no longer fetching from it"), "{}", nodes[1].log());
     assert_ne!(fs::read(blob(&nodes[1], &x_layers[0])).expect("a blob"), bytes);
     pull(&nodes[1], &y);
     assert_eq!(times(&registry, &y_layers[0]), 2, "it was asked again");

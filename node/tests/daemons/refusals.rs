@@ -32,10 +32,10 @@ fn a_failed_init_leaves_the_node_able_to_init() {
         (&["--advertise-addr", "0.0.0.0"][..], &["0.0.0.0", "reach"][..]),
         (&["--advertise-addr", "127.0.0.1:0"], &["port 0"]),
         (&["--advertise-addr", "nosuch0"], &["nosuch0", "interface", "loopback"]),
-        (&[], &["no address but loopback", "--advertise-addr"]),
+        (&[], &["only a loopback address", "--advertise-addr"]),
         (
             &["--advertise-addr", there, "--listen-addr", "203.0.113.9:2377"],
-            &["203.0.113.9", "own", "--listen-addr"],
+            &["203.0.113.9", "must belong to this machine", "--listen-addr"],
         ),
         (&["--advertise-addr", there, "--listen-addr", "127.0.0.1:99999"], &["99999", "not a port"]),
         (&["--advertise-addr", there, "--listen-addr", "nosuch0"], &["nosuch0", "listen"]),
@@ -79,13 +79,13 @@ fn a_failed_join_leaves_the_node_able_to_join() {
     let wrong = format!("{}{}", &token[..token.len() - 25], &foreign[foreign.len() - 25..]);
     let mute = room.netns.run(|| TcpListener::bind("127.0.0.4:2377")).expect("a namespace").expect("a port");
     for (token, addr, said) in [
-        ("RSWTKN-1-cut", there, &["not a whole join token", "rswarm join-token worker"][..]),
+        ("RSWTKN-1-cut", there, &["invalid or incomplete join token", "rswarm join-token worker"][..]),
         ("RSWTKN-9-abc-def", there, &["version 9", "install"]),
         ("RSWTKN-1-abc-def", there, &["invalid join token", "rswarm join-token worker"]),
-        (&wrong, there, &[there, "token is not valid", "rswarm join-token worker"]),
-        (&foreign, there, &[there, "not the one the token was made for"]),
+        (&wrong, there, &[there, "token is invalid or has been rotated", "rswarm join-token worker"]),
+        (&foreign, there, &[there, "token is not for the cluster at this address"]),
         (&token, "127.0.0.1:9", &["cannot reach 127.0.0.1:9", "refused"]),
-        (&token, "127.0.0.4:2377", &["cannot reach 127.0.0.4:2377", "does not answer"]),
+        (&token, "127.0.0.4:2377", &["cannot reach 127.0.0.4:2377", "does not respond"]),
         (&token, "nosuch.invalid:2377", &["cannot reach nosuch.invalid:2377"]),
     ] {
         node.join(token, addr, here).refused(1, said);
@@ -100,7 +100,8 @@ fn a_failed_join_leaves_the_node_able_to_join() {
     let nowhere = ["join", "--token", &token, "--advertise-addr", "0.0.0.0", "--listen-addr", here, there];
     node.rswarm(&nowhere).refused(1, &["cannot advertise 0.0.0.0"]);
     manager.rswarm(&["join-token", "--rotate", "-q", "worker"]).done();
-    node.join(&token, there, here).refused(1, &["token is not valid", "rswarm join-token worker"]);
+    node.join(&token, there, here)
+        .refused(1, &["token is invalid or has been rotated", "rswarm join-token worker"]);
     node.is_untouched("a rotated token");
     assert_eq!(manager.rswarm(&["node", "ls", "-q"]).done().lines().count(), 1, "nobody was taken in");
 
@@ -119,7 +120,7 @@ fn a_failed_join_leaves_the_node_able_to_join() {
     let name = manager.rswarm(&["status", "--format", "{{.Hostname}}"]).done();
     manager.rswarm(&["node", "rm", name.trim()]).refused(1, &["ambiguous", &head, &hand]);
     manager.rswarm(&["node", "promote", "nosuch"]).refused(1, &["no such node: nosuch"]);
-    manager.rswarm(&["node", "inspect", ""]).refused(1, &["which node"]);
+    manager.rswarm(&["node", "inspect", ""]).refused(1, &["the node name is empty"]);
     assert_eq!(manager.rswarm(&["node", "ls", "-q"]).done().lines().count(), 2);
 
     manager.rswarm(&["node", "rm", "--force", &hand]).done();
@@ -294,12 +295,12 @@ fn an_invalid_service_is_refused() {
         (&["--mount", "bogus"], &["`bogus`", "mount"]),
         (&["--publish", "1.2.3:80:80"], &["not an IP address"]),
         (&["--publish", "99999:80"], &["99999", "65535"]),
-        (&["--publish", "80/icmp"], &["icmp", "tcp and udp"]),
+        (&["--publish", "80/icmp"], &["icmp", "tcp or udp"]),
         (&["--env", "=x"], &["NAME=VALUE"]),
         (&["--restart-delay", "soon"], &["`soon`", "duration", "10s"]),
         (&["--stop-grace-period", "5parsecs"], &["5parsecs", "duration"]),
         (&["--limit-memory", "9q"], &["9q", "size", "64m"]),
-        (&["--limit-cpu", "many"], &["many", "processors"]),
+        (&["--limit-cpu", "many"], &["many", "number of CPUs"]),
         (&["--constraint", "disk"], &["`disk`", "KEY==VALUE"]),
         (&["--constraint", "foo.bar==x"], &["foo.bar", "node.labels.KEY"]),
         (&["--bogus"], &["--bogus"]),
@@ -316,12 +317,12 @@ fn an_invalid_service_is_refused() {
         create(&[&format!("--name={name}"), "rswarm/demo"]).refused(1, &["service name", "1 to 63 letters"]);
     }
     for (words, said) in [
-        (&["rswarm/demo", "--name=web"][..], &["web", "exists already"][..]),
+        (&["rswarm/demo", "--name=web"][..], &["web", "already exists"][..]),
         (&["--publish", "8080:80"], &["8080", "in use by service web"]),
-        (&["--publish", "81:80", "--publish", "81:82"], &["81", "twice"]),
+        (&["--publish", "81:80", "--publish", "81:82"], &["81", "duplicate port"]),
         (&["--network", "nosuch"], &["no such network: nosuch"]),
         (&["--limit-memory", "1k"], &["limit", "4 MiB"]),
-        (&["--reserve-memory", "2g", "--limit-memory", "1g"], &["more is reserved than the limit"]),
+        (&["--reserve-memory", "2g", "--limit-memory", "1g"], &["the reservation exceeds the limit"]),
         (&["--replicas", "99999999"], &["99999999", "100000"]),
         (&["--stop-signal", "SIGNOT"], &["SIGNOT", "SIGTERM"]),
         (&["--env-file", "/nonexistent"], &["/nonexistent", "No such file"]),
@@ -350,7 +351,7 @@ fn an_invalid_service_is_refused() {
     let mut initials: Vec<String> = listed().lines().map(|line| line[..1].to_owned()).collect();
     initials.sort();
     let twice = initials.windows(2).find(|pair| pair[0] == pair[1]).expect("two alike")[0].clone();
-    node.rswarm(&["service", "rm", &twice]).refused(1, &["ambiguous", "give more of the id"]);
+    node.rswarm(&["service", "rm", &twice]).refused(1, &["ambiguous", "use a longer id"]);
     assert_eq!(listed().lines().count(), 5);
 }
 
@@ -373,7 +374,7 @@ fn a_task_that_cannot_run_says_why() {
         let tasks = node.rswarm(&["service", "ps", "--no-trunc", name]).done();
         assert!(tasks.contains("Pending") && tasks.contains(said), "{tasks}");
         let status = node.rswarm(&["status"]).done();
-        assert!(status.contains(&format!("{name}.1 waits")), "{status}");
+        assert!(status.contains(&format!("{name}.1 is pending")), "{status}");
     }
     // No registry listens at this address, which has the same effect as a registry without the image.
     let image = "127.0.0.1:9/nosuch:1";
@@ -501,7 +502,7 @@ fn a_daemon_that_a_failed_command_started_is_stopped_again() {
     init(&node.state, "0.0.0.0").refused(1, &["cannot advertise 0.0.0.0"]);
     assert!(room.processes().is_empty(), "{:?}", room.processes());
     assert!(!node.identity().exists() && !node.socket().exists());
-    node.rswarm(&["node", "ls"]).refused(1, &["no rswarm daemon answers", "rswarm init", "--socket"]);
+    node.rswarm(&["node", "ls"]).refused(1, &["no rswarm daemon is listening", "rswarm init", "--socket"]);
 
     let file = room.path("file");
     fs::write(&file, "").expect("a file");
@@ -553,12 +554,12 @@ fn two_daemons_do_not_share() {
     let (mine, theirs) = (room.path("n1"), room.path("n2"));
     tell(daemon(&other.socket(), &node.state, &theirs), &["another daemon uses the state", "--state-dir"]);
     tell(daemon(&other.socket(), &other.state, &mine), &["another daemon uses the run", "--run-dir"]);
-    tell(daemon(&node.socket(), &other.state, &theirs), &["another daemon answers at", "--socket"]);
+    tell(daemon(&node.socket(), &other.state, &theirs), &["another daemon is listening on", "--socket"]);
     let config = room.path("config");
     fs::write(&config, "state-dri = '/x'").expect("a file");
     let mut command = Command::new(env!("CARGO_BIN_EXE_rswarm"));
     command.args(["daemon", "--config"]).arg(&config);
-    tell(command, &["cannot be used", "state-dri", "state-dir"]);
+    tell(command, &["invalid configuration file", "state-dri", "state-dir"]);
     node.init("127.0.0.1").done();
 }
 
@@ -748,7 +749,7 @@ fn a_volume_on_another_file_system_is_mounted_for_its_tasks_alone() {
     let here = fs::read_to_string("/proc/self/mounts").expect("proc is mounted");
     assert!(!here.contains("/mounts/"), "nothing stays mounted outside: {here}");
     assert_eq!(node.rswarm(&["volume", "inspect", "-f", "{{.Options.type}}", "memory"]).done(), "tmpfs\n");
-    node.rswarm(&["volume", "snapshot", "files", "one"]).refused(1, &["make the copy there"]);
+    node.rswarm(&["volume", "snapshot", "files", "one"]).refused(1, &["take the snapshot there"]);
 
     let gone = "src=gone,dst=/gone,volume-opt=type=none,volume-opt=device=/nosuch,volume-opt=o=bind";
     let create = ["service", "create", "-d", "--name", "sad", "--restart-condition", "none", "--mount", gone];
@@ -826,12 +827,12 @@ fn a_volume_outlives_its_tasks_and_is_not_removed_while_in_use() {
     assert_eq!(fs::read_to_string(&file).expect("it outlives the task"), "kept");
     fs::write(&file, "changed").expect("it is there");
     node.rswarm(&["volume", "restore", "data", "second"])
-        .refused(1, &["no snapshot `second`", "it has first"]);
+        .refused(1, &["no snapshot `second`", "available: first"]);
     node.rswarm(&["volume", "restore", "data", "first"]).done();
     assert_eq!(fs::read_to_string(&file).expect("it was copied"), "kept");
     node.rswarm(&["volume", "prune", "--force", "--all", "--filter", "label=tier"]).done();
     assert_eq!(node.rswarm(&["volume", "ls", "-q"]).done(), "own-1\n");
     node.rswarm(&["volume", "rm", "nosuch"]).refused(1, &["no volume `nosuch`"]);
-    node.rswarm(&["volume", "create", "../x"]).refused(1, &["is no name for a volume"]);
+    node.rswarm(&["volume", "create", "../x"]).refused(1, &["invalid volume name"]);
     assert_eq!(node.rswarm(&["volume", "create", "--name", "scripted"]).done(), "scripted\n");
 }

@@ -87,7 +87,7 @@ fn edits_arrive_generated_files_survive_and_a_conflict_changes_nothing() {
     fs::remove_file(shop.directory.join("old.py")).expect("a file");
     let updated = shop.run("up");
     assert!(
-        updated.code == 0 && updated.err.contains("here, and are deleted from its volume too: old.py"),
+        updated.code == 0 && updated.err.contains("will also be deleted from its volume: old.py"),
         "{}",
         updated.err
     );
@@ -184,7 +184,8 @@ fn a_large_directory_is_imported_once_and_adds_little_to_the_log() {
     let table = File::create(shop.directory.join("pgdata/table")).expect("a file");
     table.write_all_at(b"row", 20 << 30).expect("a sparse file");
     drop(table);
-    shop.run("up").refused(1, &["more than 1 GiB", "`rswarm volume import shop_path.pgdata ./pgdata`"]);
+    shop.run("up")
+        .refused(1, &["exceeds the limit of 1 GiB", "`rswarm volume import shop_path.pgdata ./pgdata`"]);
 
     // An interrupted import has left a part of the files.
     let partial = node.state.join("volumes/.import/shop_path.pgdata/_data");
@@ -257,7 +258,9 @@ fn a_change_of_the_mounts_does_not_hide_the_containers_files() {
     shop.run("up").done();
     assert_eq!(["/data/db/row", "/data/db/seed"].map(|it| shop.read(it)), ["1", "2"]);
     assert!(
-        node.rswarm(&["stack", "rollback", "--to", "1", "shop"]).err.contains("stay in shop_path.storage")
+        node.rswarm(&["stack", "rollback", "--to", "1", "shop"])
+            .err
+            .contains("remain in volume shop_path.storage")
     );
 }
 
@@ -280,7 +283,7 @@ fn another_checkout_keeps_owners_modes_and_ignored_files() {
 
     fs::rename(&shop.directory, room.path("laptop")).expect("a directory");
     let deployed = checkout().run("up");
-    assert!(deployed.err.contains("this one lacks: site.key"), "{}", deployed.err);
+    assert!(deployed.err.contains("missing from this one: site.key"), "{}", deployed.err);
     assert!(deployed.done().contains("service shop_web unchanged"));
     shop.write("config/new", "1");
     shop.run("down").done();

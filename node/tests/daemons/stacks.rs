@@ -178,7 +178,7 @@ fn volumes_are_removed_from_all_nodes_that_are_on() {
         node.rswarm(&["node", "ls", "--format", "{{.Status}}"]).out.to_lowercase().contains("down")
     });
     let told = nodes[0].rswarm(&["down", "--volumes", "-p", "shop"]);
-    assert!(told.code == 0 && told.err.contains("left on nodes that are off: "), "{told}");
+    assert!(told.code == 0 && told.err.contains("remain on offline nodes: "), "{told}");
     assert!(volumes(&nodes[0]).is_empty());
 }
 

@@ -86,7 +86,7 @@ fn the_registry_takes_precedence_over_images_on_managers() {
 
     // A wrong tag in an update does not stop any task.
     let wrong = format!("{}/app:9.9", registry.address);
-    let said = ["it has no such image, and no manager has it", "image load"];
+    let said = ["the registry has no such image, and no manager has it", "image load"];
     nodes[1].rswarm(&["service", "update", "-d", "--image", &wrong, "app"]).refused(1, &said);
     create(&nodes[0], "wrong", &wrong, &[]).refused(1, &said);
     assert_eq!(runs(&nodes[0], "app"), new.to_string());

@@ -169,7 +169,7 @@ mod tests {
     use super::snapshot::{CHUNK_BYTES, Snapshots};
     use super::wal::Wal;
     use super::*;
-    use crate::Incarnation;
+    use crate::ClusterEpoch;
     use crate::memory::Nothing;
     use crate::types::{LeaderId, LogId, SnapshotMeta, StoredMembership, Types};
 
@@ -189,7 +189,7 @@ mod tests {
                 IDENTITY,
                 dir.key.clone(),
                 64 << 10,
-                Incarnation::FIRST,
+                ClusterEpoch::FIRST,
                 &Media::default(),
             )
             .unwrap();

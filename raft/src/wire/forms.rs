@@ -9,7 +9,7 @@ use super::*;
 use crate::types::{Command, Contact, LeaderId, Membership, Payload, SnapshotMeta, StoredMembership, Vote};
 
 const IDENTITY: ClusterIdentity =
-    ClusterIdentity { cluster: ClusterTag(0x0102_0304), incarnation: Incarnation(1 << 32 | 7) };
+    ClusterIdentity { cluster: ClusterTag(0x0102_0304), incarnation: ClusterEpoch(1 << 32 | 7) };
 
 fn name(body: &Body) -> &'static str {
     match body {

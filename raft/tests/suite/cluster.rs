@@ -604,7 +604,7 @@ async fn an_idle_cluster_writes_nothing() {
             .collect()
     };
     // The last committed index and the next segment may still be written at first.
-    let heard = |id: u64| cluster.log(id).status().quorum_heard_at;
+    let heard = |id: u64| cluster.log(id).status().quorum_seen_at;
     let (mut before, mut last, mut beats) = (files(), heard(1), 0);
     eventually("ten heartbeats pass and nothing is written", || {
         if heard(1) == last {

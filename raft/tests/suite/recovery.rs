@@ -8,7 +8,7 @@ use super::journal::{FrozenJournal, Journal, member};
 use bytes::Bytes;
 use rswarm_raft::memory::Network;
 use rswarm_raft::{
-    ChangeError, ClusterTag, Config, Incarnation, Log, MemberRole, OpenError, RaftId, Status, begin_with,
+    ChangeError, ClusterEpoch, ClusterTag, Config, Log, MemberRole, OpenError, RaftId, Status, begin_with,
     force_new_cluster, wipe,
 };
 
@@ -65,7 +65,7 @@ impl Site {
         managers
     }
 
-    async fn force(&self, id: u64) -> Incarnation {
+    async fn force(&self, id: u64) -> ClusterEpoch {
         let config = self.config(id);
         tokio::task::spawn_blocking(move || force_new_cluster(&config, &member(id), 99))
             .await
@@ -127,7 +127,7 @@ async fn a_survivor_goes_on_alone_and_the_old_managers_are_no_second_truth() {
     // A machine that knows of the new incarnation does not open the old log, and joins under a new id.
     let known = Config { incarnation: second, ..site.config(2) };
     let again = site.open_with(known.clone()).await.map(drop);
-    assert!(matches!(again, Err(OpenError::Outdated { found: Incarnation::FIRST, .. })), "{again:?}");
+    assert!(matches!(again, Err(OpenError::Outdated { found: ClusterEpoch::FIRST, .. })), "{again:?}");
     wipe(&site.dir(2)).unwrap();
     let newcomer = site.open_with(Config { id: RaftId(4), ..known }).await.unwrap();
     survivor.log.add(member(4), MemberRole::Voter, PATIENCE).await.unwrap();
@@ -216,7 +216,7 @@ async fn a_leader_lost_in_the_midst_of_a_change_leaves_none_half_done() {
 async fn a_log_that_begins_with_a_state_from_elsewhere_goes_on_from_there_and_takes_others_in() {
     const INDEX: u64 = 1 << 30;
     let site = Site::new();
-    let incarnation = Incarnation::FIRST.next(5);
+    let incarnation = ClusterEpoch::FIRST.next(5);
     let config = || Config { incarnation, ..site.config(1001) };
     let begin = |lines: &[&'static str]| {
         let config = config();

@@ -66,7 +66,11 @@ pub fn top(lab: &Lab, out: &mut impl Write) -> Result<()> {
         let spent = of(&after).0.saturating_sub(of(&before).0);
         let cpu_percent = format!("{:.1}%", 100.0 * spent as f64 / elapsed_ticks);
         let memory = memory(of(&after).1);
-        writeln!(out, "{:<6} {:<8} {cpu_percent:>8} {memory:>10} {:>10}", node.name, node.power, node.processes)?;
+        writeln!(
+            out,
+            "{:<6} {:<8} {cpu_percent:>8} {memory:>10} {:>10}",
+            node.name, node.power, node.processes
+        )?;
     }
     Ok(())
 }
@@ -102,7 +106,8 @@ pub fn graph(lab: &Lab, out: &mut impl Write) -> Result<()> {
             let tasks = query(lab, node, &["service", "ps", service, "--no-trunc", "--format", format])?;
             for task in tasks.lines() {
                 let mut fields = task.split(' ');
-                if let (Some(on), Some(name), Some("Running")) = (fields.next(), fields.next(), fields.next()) {
+                if let (Some(on), Some(name), Some("Running")) = (fields.next(), fields.next(), fields.next())
+                {
                     runs.entry(on.to_owned()).or_default().push(name.to_owned());
                 }
             }

@@ -82,7 +82,8 @@ impl LinkArgs {
 
 /// Parses a percentage into hundredths of a percent.
 fn parse_percent(text: &str) -> Result<u16, String> {
-    let number: f64 = text.trim_end_matches('%').parse().map_err(|_| "expected a percentage such as 5%".to_owned())?;
+    let number: f64 =
+        text.trim_end_matches('%').parse().map_err(|_| "expected a percentage such as 5%".to_owned())?;
     if !(0.0..=100.0).contains(&number) {
         return Err("the percentage must be between 0% and 100%".into());
     }
@@ -114,8 +115,13 @@ mod tests {
 
     #[test]
     fn shares_and_rates_are_read() {
-        assert_eq!((parse_percent("5%"), parse_percent("0.25"), parse_percent("100%")), (Ok(500), Ok(25), Ok(10_000)));
-        assert!(parse_percent("101%").is_err() && parse_percent("-1").is_err() && parse_percent("much").is_err());
+        assert_eq!(
+            (parse_percent("5%"), parse_percent("0.25"), parse_percent("100%")),
+            (Ok(500), Ok(25), Ok(10_000))
+        );
+        assert!(
+            parse_percent("101%").is_err() && parse_percent("-1").is_err() && parse_percent("much").is_err()
+        );
         assert_eq!((rate("10mbit"), rate("64kbit"), rate("9600")), (Ok(10_000_000), Ok(64_000), Ok(9_600)));
         assert!(rate("10mb").is_err() && rate("fast").is_err() && rate("99999999999999gbit").is_err());
         assert_eq!(parse_micros("20ms"), Ok(20_000));

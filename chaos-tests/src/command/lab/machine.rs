@@ -53,13 +53,12 @@ impl Disk {
     pub fn run(self, out: &mut impl Write) -> Result<()> {
         let node = &self.node;
         let (disk, message) = match (self.writes, self.full, self.failing) {
-            (Some(writes), ..) => {
-                (lab::Disk::Slow(writes), format!("is limited to {writes} writes per second until it is powered off"))
-            }
+            (Some(writes), ..) => (
+                lab::Disk::Slow(writes),
+                format!("is limited to {writes} writes per second until it is powered off"),
+            ),
             (_, true, _) => (lab::Disk::Full, "has a full disk".to_owned()),
-            (.., true) => {
-                (lab::Disk::Failing, "cannot write to its disk until it is powered off".to_owned())
-            }
+            (.., true) => (lab::Disk::Failing, "cannot write to its disk until it is powered off".to_owned()),
             _ => (lab::Disk::Well, "has a healthy disk".to_owned()),
         };
         self.lab.open()?.set_disk(node, disk)?;
@@ -127,6 +126,9 @@ mod tests {
         );
         assert_eq!((offset("0"), offset("-0")), (Ok(0), Ok(0)));
         assert!(offset("").is_err() && offset("-").is_err() && offset("soon").is_err());
-        assert!(format_clock_offset("n1", -90_000).ends_with("behind") && format_clock_offset("n1", 0).ends_with("right"));
+        assert!(
+            format_clock_offset("n1", -90_000).ends_with("behind")
+                && format_clock_offset("n1", 0).ends_with("right")
+        );
     }
 }

@@ -58,7 +58,7 @@ pub enum Intent<'a> {
 ///
 /// # Errors
 /// If this machine denies namespaces to ordinary users; the error names the cure.
-pub fn step_onto_ground(intent: Intent<'_>) -> Result<Option<ExitCode>> {
+pub fn enter_namespaces(intent: Intent<'_>) -> Result<Option<ExitCode>> {
     if nix::unistd::geteuid().is_root() {
         return Ok(None);
     }
@@ -211,7 +211,10 @@ fn follow(command: &mut Command) -> Result<ExitStatus> {
     ] {
         let action = SigAction::new(handler, SaFlags::SA_RESTART, SigSet::empty());
         // SAFETY: the handler reads an atomic and makes one system call.
-        before.push((number, unsafe { sigaction(number, &action) }.context("cannot install a signal handler")?));
+        before.push((
+            number,
+            unsafe { sigaction(number, &action) }.context("cannot install a signal handler")?,
+        ));
     }
     let process = Process::find(child.id() as i32);
     while process.is_some_and(|process| !process.wait(Duration::from_secs(3600)).unwrap_or(true)) {}

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail};
 
 use super::{
     DOOR,
-    agent::{Kind, CHUNK_MAX, Request, receive, send},
+    agent::{CHUNK_MAX, Kind, Request, receive, send},
 };
 use crate::lab::process::Process;
 

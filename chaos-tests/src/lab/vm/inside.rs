@@ -142,7 +142,10 @@ fn is_emulated() -> bool {
 
 pub(super) fn facts() -> Result<Facts> {
     let mut text = String::new();
-    File::open(awaited(FACTS)?)?.take(1 << 20).read_to_string(&mut text).context("cannot read the VM configuration")?;
+    File::open(awaited(FACTS)?)?
+        .take(1 << 20)
+        .read_to_string(&mut text)
+        .context("cannot read the VM configuration")?;
     serde_json::from_str(text.trim_end()).context("cannot parse the VM configuration")
 }
 

@@ -1,11 +1,11 @@
 //! Defers the updates in an apply set whose dependencies are not met. The set is first admitted as if all of it took
 //! effect at once, so an invalid deployment is rejected before anything changes.
 
-use super::super::{DataPolicy, Refused, data_guard, pending};
+use super::super::{DataPolicy, Rejection, data_guard, pending};
 use crate::ids::ServiceId;
 use crate::model::{Declaration, DeclaredSet, PendingSpec, Service};
 use crate::orchestrator::are_met;
-use crate::state::{Change, Object, State, Turn};
+use crate::state::{Change, Object, State, Transaction};
 use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,7 @@ pub(super) fn apply(
     changes: Vec<Change>,
     gating: Gating,
     now: Timestamp,
-) -> Result<(Vec<Change>, State), Refused> {
+) -> Result<(Vec<Change>, State), Rejection> {
     let (mut next, mut starts) = (BTreeMap::new(), Vec::new());
     for new in set.services.iter().filter_map(|declared| ungated.service_named(&declared.spec.name)) {
         if gating == Gating::None && new.held {
@@ -59,9 +59,9 @@ pub(super) fn apply(
     }
     let mut changes = rewrite(changes, &next);
     changes.extend(starts);
-    let mut transaction = Turn::new(before.clone(), before.index() + 1, now);
+    let mut transaction = Transaction::new(before.clone(), before.index() + 1, now);
     changes.iter().try_for_each(|change| transaction.apply(change)).map_err(|stale| {
-        Refused::FailedPrecondition(format!(
+        Rejection::FailedPrecondition(format!(
             "some updates must wait for their dependencies, but other changes need them first ({})\nhelp: deploy the \
              changes in two steps",
             stale.0

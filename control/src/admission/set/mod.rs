@@ -21,11 +21,11 @@ pub use release::find_release;
 pub use result::{Done, Outcome, outcomes};
 pub use warnings::set_warnings;
 
-use super::{Admitted, Answer, DataPolicy, Refused, validate};
+use super::{Admitted, Answer, DataPolicy, Rejection, validate};
 use crate::ids::ServiceId;
 use crate::model::{DeclaredService, DeclaredSet};
 use crate::spelling::shown;
-use crate::state::{Change, State, Turn};
+use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
 use crate::{level, support};
 use gate::Gating;
@@ -70,7 +70,7 @@ pub(super) fn remove(state: &State, owner: &str, now: Timestamp) -> Admitted {
     support::declares(state)?;
     let (owned, is_released) = (Owned::of(state, owner), !state.releases_of(owner).is_empty());
     if owned.is_empty() && !is_released {
-        return Err(Refused::NotFound(format!("nothing is deployed under the name {owner}")));
+        return Err(Rejection::NotFound(format!("nothing is deployed under the name {owner}")));
     }
     let set = DeclaredSet { owner: owner.to_owned(), prune: true, ..DeclaredSet::default() };
     let (mut changes, _) = decide(state, &set, &owned, now)?;
@@ -112,9 +112,9 @@ fn decide(
     set: &DeclaredSet,
     owned: &Owned,
     now: Timestamp,
-) -> Result<(Vec<Change>, State), Refused> {
+) -> Result<(Vec<Change>, State), Rejection> {
     // All objects get the version of the one entry that will hold these changes.
-    let mut transaction = Turn::new(state.clone(), state.index() + 1, now);
+    let mut transaction = Transaction::new(state.clone(), state.index() + 1, now);
     let mut changes = Vec::new();
     let mut steps = step::all(set, owned);
     let context = step::Context::new(state, set);
@@ -126,11 +126,11 @@ fn decide(
             match step.decide(&transaction.state, &context, now) {
                 Ok(decided) => {
                     for change in &decided {
-                        transaction.apply(change).map_err(|stale| Refused::Conflict(stale.to_string()))?;
+                        transaction.apply(change).map_err(|stale| Rejection::Conflict(stale.to_string()))?;
                     }
                     changes.extend(decided);
                 }
-                Err(error @ (Refused::FailedPrecondition(_) | Refused::NotFound(_))) => {
+                Err(error @ (Rejection::FailedPrecondition(_) | Rejection::NotFound(_))) => {
                     first_error.get_or_insert(error);
                     waiting.push(step);
                 }
@@ -168,7 +168,7 @@ fn coalesce_updates(before: &State, changes: Vec<Change>) -> Vec<Change> {
     retained.collect()
 }
 
-fn check(state: &State, set: &DeclaredSet) -> Result<(), Refused> {
+fn check(state: &State, set: &DeclaredSet) -> Result<(), Rejection> {
     support::declares(state)?;
     validate::name("stack", &set.owner)?;
     if set.origin.len() > ORIGIN_BYTES_MAX {

@@ -1,6 +1,6 @@
 //! Releases: each apply set that changes something is recorded, so that the cluster can roll back to it.
 
-use super::super::Refused;
+use super::super::Rejection;
 use super::{DeclaredSet, Done, Owned, outcomes};
 use crate::ids::{ContentId, PayloadId};
 use crate::model::{ContentKind, ContentSpec, DeclaredService, Release, ReleaseOutcome, ServiceSpec};
@@ -12,10 +12,14 @@ use std::sync::Arc;
 
 /// The release of an owner with this number, or the last one before the current that has not failed. A superseded
 /// one is chosen only if none has succeeded.
-pub fn find_release<'a>(state: &'a State, owner: &str, to: Option<u64>) -> Result<&'a Arc<Release>, Refused> {
+pub fn find_release<'a>(
+    state: &'a State,
+    owner: &str,
+    to: Option<u64>,
+) -> Result<&'a Arc<Release>, Rejection> {
     let releases = state.releases_of(owner);
     let Some(current) = releases.last() else {
-        return Err(Refused::NotFound(format!("{owner} has no releases to roll back to")));
+        return Err(Rejection::NotFound(format!("{owner} has no releases to roll back to")));
     };
     let Some(to) = to else {
         let earlier = || releases.iter().copied().rev().skip(1);
@@ -24,7 +28,7 @@ pub fn find_release<'a>(state: &'a State, owner: &str, to: Option<u64>) -> Resul
         };
         let good = last([Some(ReleaseOutcome::Succeeded), None]);
         return good.or_else(|| last([Some(ReleaseOutcome::Superseded), Some(ReleaseOutcome::InProgress)])).ok_or_else(|| {
-            Refused::FailedPrecondition(match earlier().next() {
+            Rejection::FailedPrecondition(match earlier().next() {
                 None => format!("{owner} has no release before {}", current.number),
                 Some(_) => format!(
                     "all releases of {owner} before {} have failed\nhelp: choose one of `rswarm stack history {owner}` \
@@ -36,7 +40,7 @@ pub fn find_release<'a>(state: &'a State, owner: &str, to: Option<u64>) -> Resul
     };
     releases.iter().copied().find(|release| release.number == to).ok_or_else(|| {
         let available: Vec<_> = releases.iter().map(|release| release.number.to_string()).collect();
-        Refused::NotFound(format!(
+        Rejection::NotFound(format!(
             "{owner} has no release {to}; available releases: {}",
             available.join(", ")
         ))

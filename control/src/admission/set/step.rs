@@ -1,6 +1,6 @@
 //! Admits a single object of an apply set.
 
-use super::super::{Answer, Refused, content, find_network, network, service, uploads, validate};
+use super::super::{Answer, Rejection, content, find_network, network, service, uploads, validate};
 use super::fields::merged;
 use super::owned::owner;
 use super::{Owned, compose};
@@ -93,7 +93,7 @@ impl Step<'_> {
         state: &State,
         context: &Context<'_>,
         now: Timestamp,
-    ) -> Result<Vec<Change>, Refused> {
+    ) -> Result<Vec<Change>, Rejection> {
         let set = context.set;
         match *self {
             Self::RemoveService(id) => {
@@ -126,7 +126,7 @@ fn declare_network(
     set: &DeclaredSet,
     spec: &NetworkSpec,
     now: Timestamp,
-) -> Result<Vec<Change>, Refused> {
+) -> Result<Vec<Change>, Rejection> {
     let declaration = of(set, &BTreeSet::new());
     let Some(network) = state.network_named(&spec.name) else {
         let (mut changes, response) = network::create(state, spec, now)?;
@@ -143,7 +143,7 @@ fn declare_network(
             }
             _ => "remove the network first, or declare its current value",
         };
-        return Err(Refused::FailedPrecondition(format!(
+        return Err(Rejection::FailedPrecondition(format!(
             "cannot change its {what} from {has} to {requested}; {help}"
         )));
     }
@@ -187,7 +187,7 @@ fn declare_content(
     Context { set, last, .. }: &Context<'_>,
     spec: &ContentSpec,
     now: Timestamp,
-) -> Result<Vec<Change>, Refused> {
+) -> Result<Vec<Change>, Rejection> {
     let declaration = of(set, &BTreeSet::new());
     let Some(content) = state.content_named(spec.kind, &spec.name) else {
         let (mut changes, response) = content::create(state, spec, now)?;
@@ -198,7 +198,7 @@ fn declare_content(
     };
     free(owner(content.declaration.as_ref(), &content.labels), set)?;
     if content.template != spec.template {
-        return Err(Refused::FailedPrecondition(
+        return Err(Rejection::FailedPrecondition(
             "templating cannot be turned on or off after creation; use another name for the new one".into(),
         ));
     }
@@ -218,7 +218,7 @@ fn declare_service(
     context: &Context<'_>,
     declared: &DeclaredService,
     now: Timestamp,
-) -> Result<Vec<Change>, Refused> {
+) -> Result<Vec<Change>, Rejection> {
     let (set, DeclaredService { spec, fields, networks }) = (context.set, declared);
     let former = state.service_named(&spec.name);
     let declaration =
@@ -284,13 +284,13 @@ fn avoid_static_addresses(
     context: &Context<'_>,
     number: u64,
     endpoint: &mut Endpoint,
-) -> Result<(), Refused> {
+) -> Result<(), Rejection> {
     for (id, vip) in endpoint.vips.iter_mut().filter(|(_, vip)| context.static_addresses.contains(vip)) {
         let Some(network) = state.network(*id) else { continue };
         let mut reserved = allocator::static_addresses(state);
         reserved.extend(&context.static_addresses);
         let free = allocator::free_address(state, network, number, &reserved);
-        *vip = free.ok_or_else(|| Refused::FailedPrecondition(allocator::full(network)))?;
+        *vip = free.ok_or_else(|| Rejection::FailedPrecondition(allocator::full(network)))?;
     }
     Ok(())
 }
@@ -328,11 +328,11 @@ fn join(
     networks: &[Joined],
     spec: &mut ServiceSpec,
     joined: &mut Vec<String>,
-) -> Result<(), Refused> {
+) -> Result<(), Rejection> {
     for Joined { network, aliases, address } in networks {
         if host_network::is_meant(state, network) {
             if !aliases.is_empty() {
-                return Err(Refused::Invalid(host_network::NO_ALIASES.into()));
+                return Err(Rejection::Invalid(host_network::NO_ALIASES.into()));
             }
             Arc::make_mut(&mut spec.task).set_on_host(true);
             continue;
@@ -367,10 +367,10 @@ fn of(set: &DeclaredSet, fields: &BTreeSet<String>) -> Declaration {
 }
 
 /// Checks that an object does not belong to another owner.
-fn free(owner: Option<&str>, set: &DeclaredSet) -> Result<(), Refused> {
+fn free(owner: Option<&str>, set: &DeclaredSet) -> Result<(), Rejection> {
     match owner {
         Some(owner) if owner != set.owner => {
-            Err(Refused::FailedPrecondition(format!("it belongs to {owner}; remove it from there first")))
+            Err(Rejection::FailedPrecondition(format!("it belongs to {owner}; remove it from there first")))
         }
         _ => Ok(()),
     }

@@ -1,13 +1,13 @@
 //! Changes of the cluster's root certificate.
 
-use super::Turn;
+use super::Transaction;
 use crate::ids::NodeId;
 use crate::model::Rotation;
 use crate::state::{Stale, stale};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-impl Turn {
+impl Transaction {
     pub(super) fn begin_rotation(&mut self, version: u64, rotation: &Rotation) -> Result<(), Stale> {
         self.update_cluster(version, |cluster| {
             let (trusted_by, moved) = (BTreeSet::new(), BTreeSet::new());

@@ -1,11 +1,11 @@
 //! Changes to the certificates that the cluster manages.
 
-use super::Turn;
+use super::Transaction;
 use crate::model::{HostCertificate, OrderFailure};
 use crate::state::{EventKind, Object, Stale, stale};
 use std::sync::Arc;
 
-impl Turn {
+impl Transaction {
     pub(super) fn set_certificate(
         &mut self,
         host: &str,

@@ -1,12 +1,12 @@
 //! Sets the cluster's time back. Clocks are most often ahead at boot, until NTP synchronizes them. Timestamps from
 //! those minutes would be in the future for hours, and delays would expire that much later.
 
-use super::Turn;
+use super::Transaction;
 use crate::state::{Snapshot, State};
 use crate::time::Timestamp;
 use std::sync::Arc;
 
-impl Turn {
+impl Transaction {
     pub(super) fn set_clock_back(&mut self) {
         if self.state.clock > self.at {
             self.state = State::restore(set_back(self.state.snapshot(), self.at));

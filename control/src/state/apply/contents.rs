@@ -1,13 +1,13 @@
 //! Changes to secrets, configs, credentials and their payloads.
 
-use super::Turn;
+use super::Transaction;
 use crate::ids::{ContentId, PayloadId};
 use crate::model::{Content, ContentVersion, Labels, Payload};
 use crate::state::{EventKind, Object, Stale, stale};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-impl Turn {
+impl Transaction {
     pub(super) fn add_payload(&mut self, payload: &Payload) -> Result<(), Stale> {
         let meta = self.take_number(payload.number)?;
         if payload.id != PayloadId::mint(self.state.id_seed(), meta.number) {

@@ -1,11 +1,11 @@
 //! Changes to the addresses of gateways.
 
-use super::Turn;
+use super::Transaction;
 use crate::ids::{NetworkId, NodeId};
 use crate::state::{Stale, stale};
 use std::net::Ipv4Addr;
 
-impl Turn {
+impl Transaction {
     /// Changes neither the node's version nor the network's, so that no administrator's change becomes stale.
     pub(super) fn set_gateway(
         &mut self,

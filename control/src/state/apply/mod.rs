@@ -27,7 +27,7 @@ impl State {
     /// If the state has changed since the proposal was decided. Then nothing of it is applied, but the index
     /// advances, since the entry is in the log.
     pub fn apply(&mut self, index: u64, proposal: &Proposal) -> Result<Applied, Stale> {
-        let mut transaction = Turn::new(self.clone(), index, proposal.at);
+        let mut transaction = Transaction::new(self.clone(), index, proposal.at);
         let result = proposal.changes.iter().try_for_each(|change| transaction.apply(change));
         match result {
             Ok(()) => {
@@ -47,14 +47,14 @@ impl State {
 }
 
 /// The transaction in which one proposal is applied.
-pub(crate) struct Turn {
+pub(crate) struct Transaction {
     pub(crate) state: State,
     index: u64,
     at: Timestamp,
     applied: Applied,
 }
 
-impl Turn {
+impl Transaction {
     pub(crate) fn new(state: State, index: u64, at: Timestamp) -> Self {
         Self { state, index, at, applied: Applied { index, ..Applied::default() } }
     }

@@ -1,13 +1,13 @@
 //! Changes to nodes.
 
-use super::Turn;
+use super::Transaction;
 use crate::ids::{NodeId, RaftId};
 use crate::model::VOLUMES_MAX;
 use crate::model::{Description, Node, NodeCondition, NodeStatus, Observed, Role, Subnet};
 use crate::state::{EventKind, Object, Stale, stale};
 use std::sync::Arc;
 
-impl Turn {
+impl Transaction {
     pub(super) fn create_node(&mut self, node: &Node) -> Result<(), Stale> {
         let meta = self.take_number(node.meta.number)?;
         if node.id != NodeId::mint(self.state.id_seed(), meta.number) {

@@ -1,11 +1,11 @@
 //! Changes to the releases of sets.
 
-use super::Turn;
+use super::Transaction;
 use crate::model::{Release, ReleaseOutcome};
 use crate::state::{Stale, stale};
 use std::sync::Arc;
 
-impl Turn {
+impl Transaction {
     pub(super) fn add_release(&mut self, release: &Release) -> Result<(), Stale> {
         let owner = &release.set.owner;
         let last = self.state.releases_of(owner).last().map_or(0, |last| last.number);

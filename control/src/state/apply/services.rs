@@ -1,6 +1,6 @@
 //! Changes to services and networks.
 
-use super::Turn;
+use super::Transaction;
 use crate::ids::{NetworkId, ServiceId};
 use crate::model::{
     Content, Declaration, Desired, Endpoint, Labels, Network, PendingSpec, PortMode, Rebalance, Revision,
@@ -10,7 +10,7 @@ use crate::state::{EventKind, Object, Owner, Rollback, Stale, stale};
 use crate::time::Timestamp;
 use std::sync::Arc;
 
-impl Turn {
+impl Transaction {
     pub(super) fn create_service(&mut self, service: &Service) -> Result<(), Stale> {
         let meta = self.take_number(service.meta.number)?;
         if service.id != ServiceId::mint(self.state.id_seed(), meta.number) {

@@ -1,6 +1,6 @@
 //! Changes to tasks.
 
-use super::{Turn, reason};
+use super::{Transaction, reason};
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::model::matching;
 use crate::model::{Actor, Claims, Desired, GenericResource, Observed, Step, Task};
@@ -10,7 +10,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-impl Turn {
+impl Transaction {
     pub(super) fn create_task(&mut self, new: &NewTask) -> Result<(), Stale> {
         let meta = self.take_number(new.number)?;
         if new.id != TaskId::mint(self.state.id_seed(), meta.number) {

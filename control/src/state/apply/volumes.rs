@@ -1,11 +1,11 @@
 //! Changes to volumes and their copies.
 
-use super::Turn;
+use super::Transaction;
 use crate::model::{Volume, VolumeReport};
 use crate::state::{Stale, stale};
 use std::sync::Arc;
 
-impl Turn {
+impl Transaction {
     pub(super) fn set_volume(
         &mut self,
         name: &str,

@@ -3,7 +3,7 @@
 use super::container;
 use super::names::{check_content, shown};
 use super::objects::{find, labels};
-use super::{Applied, Cursor, Draft, Key, Noted, Refused, object, handled_elsewhere};
+use super::{Applied, Cursor, Draft, Key, Noted, Rejected, handled_elsewhere, object};
 use crate::draft::ContentDraft;
 use crate::short;
 use rswarm_control::model::{ContentFile, ContentKind, Labels, Opaque};
@@ -30,7 +30,7 @@ pub(super) struct Source {
 
 pub(super) const CONTENT: &[Key<Source>] = &[
     ("content", Applied(text), "the text itself"),
-    ("driver", Refused, "external secret stores are not supported; use `file` or `environment`"),
+    ("driver", Rejected, "external secret stores are not supported; use `file` or `environment`"),
     ("driver_opts", Noted, "only applies to `driver`"),
     ("environment", Applied(variable), "an environment variable on the deploying machine"),
     ("external", Applied(handled_elsewhere), "it exists already"),
@@ -68,7 +68,9 @@ pub(super) fn draft(from: &Cursor<'_>, kind: ContentKind, name: &str) -> Option<
     let mut source = Source { labels: labels(from), ..Source::default() };
     object(from, &[CONTENT], &mut source);
     if source.sources != 1 {
-        from.refuse(format!("a {kind} needs exactly one of `file`, `environment`, `content` or `external: true`"));
+        from.refuse(format!(
+            "a {kind} needs exactly one of `file`, `environment`, `content` or `external: true`"
+        ));
     }
     let Source { labels, template, bytes, .. } = source;
     let draft = ContentDraft { kind, name: name.to_owned(), labels, template, bytes: opaque(&bytes?) };

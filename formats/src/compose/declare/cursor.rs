@@ -6,9 +6,9 @@ use super::path_layout::{Layout, Uses};
 use super::shown;
 use crate::compose::tree::{At, Key, Node, Value};
 use crate::compose::{Project, load};
-use crate::files::{Files, Outcome, Remark};
+use crate::files::{Diagnostic, Files, Outcome};
 use crate::named::Named;
-use crate::note::Place;
+use crate::note::FieldPath;
 use crate::short;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,7 @@ pub(super) struct Scope<'a> {
     pub(super) uses: RefCell<Uses>,
     /// The storage for these paths. It depends on all services, so it is known only in a second reading.
     pub(super) layout: Layout,
-    remarks: RefCell<Vec<Remark>>,
+    diagnostics: RefCell<Vec<Diagnostic>>,
     refusals: Cell<usize>,
     needs: RefCell<BTreeSet<String>>,
 }
@@ -46,7 +46,7 @@ impl<'a> Scope<'a> {
     pub(super) fn new(files: &'a Files, project: &'a Project, stack: Option<String>, layout: Layout) -> Self {
         let defaults =
             files.contents.get(".env").and_then(|text| load::variables(text).ok()).unwrap_or_default();
-        let (remarks, needs) = (RefCell::default(), RefCell::default());
+        let (diagnostics, needs) = (RefCell::default(), RefCell::default());
         Self {
             files,
             project,
@@ -54,7 +54,7 @@ impl<'a> Scope<'a> {
             defaults,
             uses: RefCell::default(),
             layout,
-            remarks,
+            diagnostics,
             refusals: Cell::new(0),
             needs,
         }
@@ -62,7 +62,7 @@ impl<'a> Scope<'a> {
 
     pub(super) fn root(&'a self) -> Cursor<'a> {
         let node = &self.project.root;
-        Cursor { scope: self, node, at: &node.at, place: Place::default() }
+        Cursor { scope: self, node, at: &node.at, place: FieldPath::default() }
     }
 
     pub(super) fn stack(&self) -> Option<&str> {
@@ -108,8 +108,8 @@ impl<'a> Scope<'a> {
     }
 
     /// The remarks, and the files that are also needed.
-    pub(super) fn into_results(self) -> (Vec<Remark>, BTreeSet<String>) {
-        (self.remarks.into_inner(), self.needs.into_inner())
+    pub(super) fn into_results(self) -> (Vec<Diagnostic>, BTreeSet<String>) {
+        (self.diagnostics.into_inner(), self.needs.into_inner())
     }
 }
 
@@ -120,13 +120,13 @@ pub(super) struct Cursor<'a> {
     pub(super) node: &'a Node,
     /// The location of the key, if the value has one.
     at: &'a At,
-    place: Place,
+    place: FieldPath,
 }
 
 impl<'a> Cursor<'a> {
     fn remark(&self, outcome: Outcome, text: String) {
         let (file, line, place) = (self.at.file.to_string(), self.at.line, self.place.clone());
-        self.scope.remarks.borrow_mut().push(Remark { file, line, place, outcome, text });
+        self.scope.diagnostics.borrow_mut().push(Diagnostic { file, line, place, outcome, text });
     }
 
     /// Records that the value declares an object.
@@ -142,7 +142,7 @@ impl<'a> Cursor<'a> {
     /// Records an error.
     pub(super) fn refuse(&self, text: impl Into<String>) {
         self.scope.refusals.update(|count| count + 1);
-        self.remark(Outcome::Refused, text.into());
+        self.remark(Outcome::Rejected, text.into());
     }
 
     pub(super) fn is_null(&self) -> bool {

@@ -118,8 +118,7 @@ fn generic_resources(from: &Cursor<'_>, into: &mut Draft) {
             (Some(kind), Some(count)) => {
                 into.resources.generic.insert(kind.to_owned(), count);
             }
-            _ => item
-                .refuse("expected a `discrete_resource_spec` with a `kind` and a numeric `value`"),
+            _ => item.refuse("expected a `discrete_resource_spec` with a `kind` and a numeric `value`"),
         }
     }
 }
@@ -127,8 +126,12 @@ fn generic_resources(from: &Cursor<'_>, into: &mut Draft) {
 /// A restart policy by Docker's older names.
 fn restart(text: &str) -> Result<RestartPolicy, String> {
     let policy = |condition| RestartPolicy { condition, ..RestartPolicy::default() };
-    let wrong =
-        || format!("invalid restart policy `{}`; expected no, always, unless-stopped or on-failure[:ATTEMPTS]", shown(text));
+    let wrong = || {
+        format!(
+            "invalid restart policy `{}`; expected no, always, unless-stopped or on-failure[:ATTEMPTS]",
+            shown(text)
+        )
+    };
     match text.split_once(':').unwrap_or((text, "")) {
         ("always" | "unless-stopped", "") => Ok(policy(RestartCondition::Any)),
         ("no" | "false", "") => Ok(policy(RestartCondition::None)),

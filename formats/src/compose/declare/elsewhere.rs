@@ -1,7 +1,7 @@
 //! Keys of a service that mean something only on a single machine, or that are read before the others.
 
 use super::api_socket;
-use super::{Applied, Cursor, Draft, Key, Noted, Only, Refused, no_op, handled_elsewhere};
+use super::{Applied, Cursor, Draft, Key, Noted, Only, Rejected, handled_elsewhere, no_op};
 
 pub(super) const KEYS: &[Key<Draft>] = &[
     ("annotations", Noted, "annotations are ignored; use `labels`"),
@@ -13,12 +13,12 @@ pub(super) const KEYS: &[Key<Draft>] = &[
     ("develop", Applied(no_op), "only affects local development"),
     ("extends", Applied(handled_elsewhere), ""),
     ("isolation", Only(&["default"]), "Windows only; remove this key"),
-    ("models", Refused, "AI models are not supported; run the model as a service"),
-    ("post_start", Refused, "run the command from the image's entrypoint"),
-    ("pre_start", Refused, "run it as a service and wait with `condition: service_completed_successfully`"),
-    ("pre_stop", Refused, "handle `stop_signal` in the application instead"),
+    ("models", Rejected, "AI models are not supported; run the model as a service"),
+    ("post_start", Rejected, "run the command from the image's entrypoint"),
+    ("pre_start", Rejected, "run it as a service and wait with `condition: service_completed_successfully`"),
+    ("pre_stop", Rejected, "handle `stop_signal` in the application instead"),
     ("profiles", Applied(handled_elsewhere), ""),
-    ("provider", Refused, "providers are not supported; run the application in a container"),
+    ("provider", Rejected, "providers are not supported; run the application in a container"),
     (
         "pull_policy",
         Applied(pull_policy),
@@ -31,7 +31,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
         Applied(api_socket::mount),
         "mounts Docker's socket, at which `x-api: ROLE` gives the service a role",
     ),
-    ("uts", Refused, "a container has its own hostname; write `hostname: \"{{.Node.Hostname}}\"`"),
+    ("uts", Rejected, "a container has its own hostname; write `hostname: \"{{.Node.Hostname}}\"`"),
 ];
 
 fn pull_policy(from: &Cursor<'_>, _: &mut Draft) {

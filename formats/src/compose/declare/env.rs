@@ -2,7 +2,7 @@
 
 use super::container::text;
 use super::cursor::{Cursor, Found};
-use super::{Applied, Draft, Key, object, handled_elsewhere, shown};
+use super::{Applied, Draft, Key, handled_elsewhere, object, shown};
 use crate::compose::load::add_variables;
 use std::collections::BTreeMap;
 

@@ -2,7 +2,7 @@
 
 use super::names::{check_label, shown};
 use super::objects::{DEFAULT_NETWORK, NO_IPV6, find};
-use super::{Applied, Cursor, Draft, Key, Noted, Refused, no_op, object};
+use super::{Applied, Cursor, Draft, Key, Noted, Rejected, no_op, object};
 use rswarm_control::admission::Joined;
 use rswarm_control::model::{HOST_NETWORK, PortMode};
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 pub(super) const KEYS: &[Key<Draft>] = &[
     ("container_name", Applied(container_name), "an alias of the service on its networks"),
-    ("mac_address", Refused, "the cluster assigns addresses; remove this key"),
+    ("mac_address", Rejected, "the cluster assigns addresses; remove this key"),
     ("network_mode", Applied(network_mode), "`host` or `bridge`"),
     ("networks", Applied(networks), "with `aliases` and `ipv4_address`"),
 ];
@@ -28,13 +28,13 @@ pub(super) struct Attachment {
 
 pub(super) const NETWORK: &[Key<Attachment>] = &[
     ("aliases", Applied(|from, into| into.aliases.extend(from.texts())), ""),
-    ("driver_opts", Refused, "network attachment options are not supported; remove this key"),
+    ("driver_opts", Rejected, "network attachment options are not supported; remove this key"),
     ("gw_priority", Noted, "has no effect on outbound traffic"),
-    ("interface_name", Refused, "the cluster assigns interface names; remove this key"),
+    ("interface_name", Rejected, "the cluster assigns interface names; remove this key"),
     ("ipv4_address", Applied(ipv4_address), "for a service with one task, on a network with a `subnet`"),
     ("ipv6_address", Noted, NO_IPV6),
-    ("link_local_ips", Refused, "the cluster assigns addresses; remove this key"),
-    ("mac_address", Refused, "the cluster assigns addresses; remove this key"),
+    ("link_local_ips", Rejected, "the cluster assigns addresses; remove this key"),
+    ("mac_address", Rejected, "the cluster assigns addresses; remove this key"),
     ("priority", Applied(no_op), "a service joins all its networks at once"),
 ];
 
@@ -110,7 +110,9 @@ pub(super) fn complete(from: &Cursor<'_>, into: &mut Draft) {
         from.refuse("the host network cannot be combined with other networks; remove one of them");
     }
     if into.endpoint.ports.iter().any(|port| port.mode == PortMode::Ingress) {
-        from.note("`ports` has no effect on the host network, where the application binds its ports directly");
+        from.note(
+            "`ports` has no effect on the host network, where the application binds its ports directly",
+        );
         into.endpoint.ports.retain(|port| port.mode == PortMode::Host);
     }
 }

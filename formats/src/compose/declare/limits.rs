@@ -1,27 +1,27 @@
 //! Resource limits and reservations set by keys that predate `deploy`. Those in `deploy` take precedence.
 
 use super::container::text;
-use super::{Applied, Cursor, Draft, Key, Noted, Refused, object, shown};
+use super::{Applied, Cursor, Draft, Key, Noted, Rejected, object, shown};
 use crate::short;
 use rswarm_control::model::{Bounds, Constraint, Device, IoBound, Resources, Swap, TaskResources, Ulimit};
 
 pub(super) const KEYS: &[Key<Draft>] = &[
     ("blkio_config", Applied(|from, into| object(from, &[BLKIO], &mut into.resources.bounds)), ""),
-    ("cpu_count", Refused, "Windows only; use `cpus`"),
-    ("cpu_percent", Refused, "Windows only; use `cpus`"),
+    ("cpu_count", Rejected, "Windows only; use `cpus`"),
+    ("cpu_percent", Rejected, "Windows only; use `cpus`"),
     ("cpu_period", Applied(|from, into| into.older.period = micros(from)), "for `cpu_quota`"),
     ("cpu_quota", Applied(|from, into| into.older.quota = micros(from)), "as `cpus`"),
-    ("cpu_rt_period", Refused, "real-time scheduling is not supported; remove this key"),
-    ("cpu_rt_runtime", Refused, "real-time scheduling is not supported; remove this key"),
+    ("cpu_rt_period", Rejected, "real-time scheduling is not supported; remove this key"),
+    ("cpu_rt_runtime", Rejected, "real-time scheduling is not supported; remove this key"),
     ("cpu_shares", Noted, "use `deploy.resources.reservations.cpus` to reserve CPU"),
     ("cpus", Applied(|from, into| into.older.limits.nano_cpus = cpus(from)), ""),
-    ("cpuset", Refused, "CPU pinning is not supported; use `cpus` to set a limit"),
+    ("cpuset", Rejected, "CPU pinning is not supported; use `cpus` to set a limit"),
     ("gpus", Applied(gpus), "devices in NVIDIA's CDI files"),
     ("mem_limit", Applied(|from, into| into.older.limits.memory_bytes = bytes(from)), ""),
     ("mem_reservation", Applied(|from, into| into.older.reserved_bytes = bytes(from)), ""),
-    ("mem_swappiness", Refused, "the kernel decides when to swap; limit the space with `memswap_limit`"),
+    ("mem_swappiness", Rejected, "the kernel decides when to swap; limit the space with `memswap_limit`"),
     ("memswap_limit", Applied(|from, into| into.older.memory_and_swap = from.parsed(short::swap)), ""),
-    ("oom_kill_disable", Refused, "use `oom_score_adj: -1000`, so that the kernel kills others first"),
+    ("oom_kill_disable", Rejected, "use `oom_score_adj: -1000`, so that the kernel kills others first"),
     ("oom_score_adj", Applied(oom_score_adj), ""),
     ("pids_limit", Applied(|from, into| into.older.pids = pids(from)), ""),
     ("platform", Applied(platform), "a constraint on the node's CPU architecture"),
@@ -62,9 +62,7 @@ impl LegacyLimits {
         match self.memory_and_swap {
             None | Some(Swap::None) => {}
             Some(Swap::Unlimited) => into.bounds.swap = Swap::Unlimited,
-            Some(Swap::Bytes(_)) if memory == 0 => {
-                from.refuse("`memswap_limit` requires `mem_limit`")
-            }
+            Some(Swap::Bytes(_)) if memory == 0 => from.refuse("`memswap_limit` requires `mem_limit`"),
             Some(Swap::Bytes(both)) if both < memory => {
                 from.refuse("`memswap_limit` includes `mem_limit`, so it cannot be smaller");
             }
@@ -151,11 +149,11 @@ fn ulimits(from: &Cursor<'_>, into: &mut Draft) {
 /// The keys of limits for disks.
 pub(super) const BLKIO: &[Key<Bounds>] = &[
     ("device_read_bps", Applied(|from, into| rates(from, into, |bound, rate| bound.read_bps = rate)), ""),
-    ("device_read_iops", Refused, "limit the bytes instead, with `device_read_bps`"),
+    ("device_read_iops", Rejected, "limit the bytes instead, with `device_read_bps`"),
     ("device_write_bps", Applied(|from, into| rates(from, into, |bound, rate| bound.write_bps = rate)), ""),
-    ("device_write_iops", Refused, "limit the bytes instead, with `device_write_bps`"),
+    ("device_write_iops", Rejected, "limit the bytes instead, with `device_write_bps`"),
     ("weight", Applied(|from, into| into.io_weight = from.number().unwrap_or_default()), ""),
-    ("weight_device", Refused, "per-device weights are not supported; use `weight`"),
+    ("weight_device", Rejected, "per-device weights are not supported; use `weight`"),
 ];
 
 fn rates(from: &Cursor<'_>, into: &mut Bounds, set: fn(&mut IoBound, u64)) {
@@ -191,7 +189,7 @@ pub(super) const GPUS: &[Key<Gpus>] = &[
     ),
     ("device_ids", Applied(|from, into| into.ids = from.texts()), ""),
     ("driver", Applied(|from, into| into.driver = text(from)), "`nvidia`"),
-    ("options", Refused, "device options are not supported; remove this key"),
+    ("options", Rejected, "device options are not supported; remove this key"),
 ];
 
 /// `all`, or requests.

@@ -38,16 +38,16 @@ use rswarm_control::model::{Condition, ContentKind, cycle_through, dependency_or
 use service::Draft;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use table::{Key, Meaning, no_op, object, handled_elsewhere};
+use table::{Key, Meaning, handled_elsewhere, no_op, object};
 
-use Meaning::{Applied, Noted, Only, Refused};
+use Meaning::{Applied, Noted, Only, Rejected};
 
 /// The keys of a whole file.
 const TOP: &[Key<()>] = &[
     ("configs", Applied(handled_elsewhere), ""),
     ("include", Applied(handled_elsewhere), ""),
-    ("jobs", Refused, "make it a service with `deploy.mode: replicated-job`"),
-    ("models", Refused, "AI models are not supported; run the model as a service"),
+    ("jobs", Rejected, "make it a service with `deploy.mode: replicated-job`"),
+    ("models", Rejected, "AI models are not supported; run the model as a service"),
     ("name", Applied(handled_elsewhere), "the stack's name, unless the command gives one"),
     ("networks", Applied(handled_elsewhere), ""),
     ("secrets", Applied(handled_elsewhere), ""),
@@ -61,7 +61,9 @@ pub fn read(files: &Files, options: &Options) -> Reading {
     let project = match load::load(files, options) {
         Loading::Done(project) => project,
         Loading::Needs(names) => return Reading::Needs(names),
-        Loading::Refused(remarks) => return Reading::Done(Declared { remarks, ..Declared::default() }),
+        Loading::Rejected(diagnostics) => {
+            return Reading::Done(Declared { diagnostics, ..Declared::default() });
+        }
     };
     let stack = options.name.clone().or_else(|| project.name.clone());
     let mut scope = Scope::new(files, &project, stack.clone(), Layout::default());
@@ -75,9 +77,9 @@ pub fn read(files: &Files, options: &Options) -> Reading {
     if !needs.is_empty() {
         return Reading::Needs(needs);
     }
-    let Project { mut remarks, .. } = *project;
-    remarks.extend(found);
-    Reading::Done(Declared { remarks, ..declared })
+    let Project { mut diagnostics, .. } = *project;
+    diagnostics.extend(found);
+    Reading::Done(Declared { diagnostics, ..declared })
 }
 
 /// The objects of a project, omitting those that have errors.
@@ -252,7 +254,7 @@ fn known<T>(parent: &str, tables: &[&[Key<T>]]) -> Vec<KnownKey> {
         outcome: meaning.outcome(),
         remark: match meaning {
             Only(defaults) => format!("except `{}`; {remark}", defaults.join("`, `")),
-            Applied(_) | Noted | Refused => (*remark).to_owned(),
+            Applied(_) | Noted | Rejected => (*remark).to_owned(),
         },
     };
     all.into_iter().map(known).collect()

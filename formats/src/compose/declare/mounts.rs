@@ -5,7 +5,7 @@ use super::cursor::Cursor;
 use super::names::shown;
 use super::objects::find;
 use super::path_mounts::Relative;
-use super::{Applied, Draft, Key, Noted, Only, Refused, no_op, object};
+use super::{Applied, Draft, Key, Noted, Only, Rejected, no_op, object};
 use crate::short::{self, ShortMount};
 use rswarm_control::model::{Labels, Mount, Propagation, VolumeScope, VolumeSpec};
 use std::rc::Rc;
@@ -17,7 +17,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
         Applied(volumes),
         "volumes and absolute paths of the nodes; relative paths are copied into the cluster",
     ),
-    ("volumes_from", Refused, "name the volumes themselves under `volumes`"),
+    ("volumes_from", Rejected, "name the volumes themselves under `volumes`"),
 ];
 
 /// A mount as the file has it.
@@ -75,7 +75,7 @@ pub(super) const TMPFS: &[Key<Entry>] = &[
 pub(super) const VOLUME: &[Key<Entry>] = &[
     ("labels", Applied(|from, into| into.labels = from.labels()), ""),
     ("nocopy", Applied(|from, into| into.no_copy = from.flag()), ""),
-    ("subpath", Refused, "a volume is mounted as a whole; make another volume for the directory"),
+    ("subpath", Rejected, "a volume is mounted as a whole; make another volume for the directory"),
 ];
 
 /// `x-scope` of a volume or a mount.

@@ -2,7 +2,7 @@
 
 use super::contents;
 use super::names::{as_label, check_label, shown};
-use super::{Applied, Cursor, Key, Noted, Only, Refused, object, handled_elsewhere};
+use super::{Applied, Cursor, Key, Noted, Only, Rejected, handled_elsewhere, object};
 use crate::draft::ContentDraft;
 use rswarm_control::admission::NetworkSpec;
 use rswarm_control::model::{ContentKind, HOST_NETWORK, Labels, STACK_LABEL, VolumeScope, VolumeSpec};
@@ -121,11 +121,11 @@ pub(super) const NETWORK: &[Key<NetworkSpec>] = &[
 pub(super) const IPAM: &[Key<NetworkSpec>] = &[
     ("config", Applied(ipam_config), ""),
     ("driver", Only(&["default"]), "the cluster assigns addresses; remove this key"),
-    ("options", Refused, "the cluster assigns addresses; remove this key"),
+    ("options", Rejected, "the cluster assigns addresses; remove this key"),
 ];
 
 pub(super) const BLOCK: &[Key<NetworkSpec>] = &[
-    ("aux_addresses", Refused, "reserving addresses is not supported; remove this key"),
+    ("aux_addresses", Rejected, "reserving addresses is not supported; remove this key"),
     ("gateway", Applied(|from, into| into.gateway = from.parsed(str::parse)), ""),
     ("ip_range", Applied(|from, into| into.ip_range = from.parsed(str::parse)), ""),
     ("subnet", Applied(|from, into| into.subnet = from.parsed(str::parse)), ""),
@@ -153,7 +153,9 @@ fn driver(from: &Cursor<'_>, _: &mut NetworkSpec) {
     match from.text() {
         None | Some("overlay" | "bridge" | "default" | "") => {}
         Some(HOST_NETWORK) => from.refuse("write `network_mode: host` for the service instead"),
-        Some(other) => from.refuse(format!("network driver `{}` is not supported; use overlay", shown(other))),
+        Some(other) => {
+            from.refuse(format!("network driver `{}` is not supported; use overlay", shown(other)))
+        }
     }
 }
 

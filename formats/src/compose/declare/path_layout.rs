@@ -31,7 +31,7 @@ pub(super) enum Storage {
     /// A volume. Uploads are merged into it unless it was imported.
     Volume { name: String, is_file: bool, is_imported: bool },
     /// None, for this reason.
-    Refused(String),
+    Rejected(String),
 }
 
 /// The storage for all paths.
@@ -92,7 +92,7 @@ impl Layout {
     pub(super) fn paths(&self) -> BTreeMap<String, MountedPath> {
         let mounted = |(path, storage): (&Components, &Storage)| {
             let (volume, is_uploaded) = match storage {
-                Storage::Content | Storage::Refused(_) => (None, false),
+                Storage::Content | Storage::Rejected(_) => (None, false),
                 Storage::Immutable { .. } => (None, true),
                 Storage::Volume { name, is_imported, .. } => (Some(name.clone()), !is_imported),
             };
@@ -122,7 +122,7 @@ impl Storage {
         match self {
             Self::Content => true,
             Self::Immutable { is_file } | Self::Volume { is_file, .. } => *is_file,
-            Self::Refused(_) => false,
+            Self::Rejected(_) => false,
         }
     }
 }
@@ -144,7 +144,7 @@ fn decide(path: &[String], uses: &[Use], files: &Files, prefix: &str, is_in_volu
     let content = existing.contents.get(&path_names::content(prefix, source));
     match (files.local.get(source), files.contents.get(source)) {
         (None, Some(_)) => Storage::Content,
-        (None, None) => Storage::Refused(files.missing.get(source).cloned().unwrap_or_default()),
+        (None, None) => Storage::Rejected(files.missing.get(source).cloned().unwrap_or_default()),
         (local @ Some(Local::File { .. }), bytes) => {
             // Earlier versions made every file a read-only config, which any service could share on any node.
             let is_as_before = !existing.takes_uploads || content == Some(&false);
@@ -163,11 +163,11 @@ fn decide(path: &[String], uses: &[Use], files: &Files, prefix: &str, is_in_volu
         }
         (Some(Local::Absent | Local::Empty), _) if former(true).is_some() => volume(true),
         (Some(Local::Absent | Local::Empty), _) if content.is_some() && former(false).is_none() => {
-            Storage::Refused("it was deployed as a file, which is missing now".to_owned())
+            Storage::Rejected("it was deployed as a file, which is missing now".to_owned())
         }
         (Some(Local::Absent | Local::Empty), _) if former(false).is_some() => volume(false),
         (Some(Local::Absent), _) if uses.iter().any(|it| it.must_exist) => {
-            Storage::Refused("it does not exist, and `create_host_path` is false".to_owned())
+            Storage::Rejected("it does not exist, and `create_host_path` is false".to_owned())
         }
         (Some(_), _) if is_written || is_in_volume || is_imported(false) => volume(false),
         (Some(_), _) => Storage::Immutable { is_file: false },

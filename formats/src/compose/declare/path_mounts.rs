@@ -60,7 +60,7 @@ pub(super) fn complete(service: &Cursor<'_>, into: &mut Draft) {
                 }
                 content(from, mount, bytes, into);
             }
-            (Storage::Refused(why), _) => {
+            (Storage::Rejected(why), _) => {
                 from.refuse(format!("cannot copy `{}` into the cluster: {why}", shown(&mount.source)))
             }
             _ => {
@@ -112,7 +112,7 @@ fn volume(path: &[String], storage: &Storage, mount: Relative) -> Option<Mount> 
     let (source, upload) = match storage {
         Storage::Immutable { .. } => (String::new(), Some(upload)),
         Storage::Volume { name, is_imported, .. } => (name.clone(), Some(upload).filter(|_| !is_imported)),
-        Storage::Content | Storage::Refused(_) => return None,
+        Storage::Content | Storage::Rejected(_) => return None,
     };
     let Relative { target, read_only, scope, .. } = mount;
     // Without the stack's label, `down --volumes` keeps the volume, as Compose keeps the directory.

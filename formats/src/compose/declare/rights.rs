@@ -1,14 +1,14 @@
 //! A container's privileges: capabilities, devices, sysctls and the seccomp profile.
 
 use super::container::text;
-use super::{Applied, Cursor, Draft, Key, Refused, object, shown};
+use super::{Applied, Cursor, Draft, Key, Rejected, object, shown};
 use crate::short;
 use rswarm_control::model::{Device, Seccomp};
 
 pub(super) const KEYS: &[Key<Draft>] = &[
     ("cap_add", Applied(|from, into| into.container.profile.cap_add = capabilities(from)), ""),
     ("cap_drop", Applied(|from, into| into.container.profile.cap_drop = capabilities(from)), ""),
-    ("device_cgroup_rules", Refused, "name the devices themselves under `devices`"),
+    ("device_cgroup_rules", Rejected, "name the devices themselves under `devices`"),
     ("devices", Applied(devices), "paths, and names in the nodes' CDI files"),
     ("ipc", Applied(ipc), "`host` or `private`"),
     ("pid", Applied(pid), "`host`"),
@@ -30,8 +30,9 @@ fn ipc(from: &Cursor<'_>, into: &mut Draft) {
     match from.text() {
         None | Some("" | "private" | "shareable" | "none") => {}
         Some("host") => into.container.profile.host_ipc = true,
-        Some(_) => from
-            .refuse("containers cannot share an IPC namespace; use `host` for both, or share a volume"),
+        Some(_) => {
+            from.refuse("containers cannot share an IPC namespace; use `host` for both, or share a volume")
+        }
     }
 }
 
@@ -39,9 +40,8 @@ fn pid(from: &Cursor<'_>, into: &mut Draft) {
     match from.text() {
         None | Some("") => {}
         Some("host") => into.container.profile.host_pid = true,
-        Some(_) => {
-            from.refuse("containers cannot share a PID namespace; use `host` to see all processes on the node")
-        }
+        Some(_) => from
+            .refuse("containers cannot share a PID namespace; use `host` to see all processes on the node"),
     }
 }
 

@@ -17,7 +17,7 @@ pub(super) enum Meaning<T> {
     /// These values match the default behavior. Any other is rejected.
     Only(&'static [&'static str]),
     /// Any value that is not empty or false is rejected.
-    Refused,
+    Rejected,
 }
 
 impl<T> Meaning<T> {
@@ -26,7 +26,7 @@ impl<T> Meaning<T> {
         match self {
             Self::Applied(_) => Outcome::Applied,
             Self::Noted => Outcome::Noted,
-            Self::Only(_) | Self::Refused => Outcome::Refused,
+            Self::Only(_) | Self::Rejected => Outcome::Rejected,
         }
     }
 }
@@ -55,7 +55,7 @@ pub(super) fn object<T>(from: &Cursor<'_>, tables: &[&[Key<T>]], into: &mut T) {
             Meaning::Applied(apply) => apply(&value, into),
             Meaning::Noted => value.note(*remark),
             Meaning::Only(defaults) if value.node.text().is_some_and(|text| defaults.contains(&text)) => {}
-            Meaning::Only(_) | Meaning::Refused => value.refuse(*remark),
+            Meaning::Only(_) | Meaning::Rejected => value.refuse(*remark),
         }
     }
 }

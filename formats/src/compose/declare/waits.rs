@@ -1,6 +1,6 @@
 //! Relations of services to each other: `depends_on` and `links`.
 
-use super::{Applied, Cursor, Draft, Key, Noted, Refused, object, shown};
+use super::{Applied, Cursor, Draft, Key, Noted, Rejected, object, shown};
 use rswarm_control::model::Condition;
 use rswarm_control::spelling::hint;
 
@@ -8,7 +8,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
     ("depends_on", Applied(depends_on), "delays a new service, and the updates that a deployment makes"),
     (
         "external_links",
-        Refused,
+        Rejected,
         "join the other service's network, as an external one, and use the service's name",
     ),
     ("links", Applied(links), "as `depends_on`; an alias becomes a network alias of the other service"),

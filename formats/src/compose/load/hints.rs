@@ -16,7 +16,8 @@ pub fn mistake(text: &str, line: usize) -> Option<SyntaxError> {
     let before = (0..index).rev().find(is_filled);
     let after = (index + 1..lines.len()).find(is_filled);
     let indented = before.into_iter().chain([index]).chain(after);
-    let mut faults = indented.filter_map(|index| Some(SyntaxError::new(index + 1, in_indentation(lines[index])?)));
+    let mut faults =
+        indented.filter_map(|index| Some(SyntaxError::new(index + 1, in_indentation(lines[index])?)));
     faults.next().or_else(|| {
         let mut entries = before.into_iter().chain([index]);
         entries.find_map(|index| Some(SyntaxError::new(index + 1, missing_space(lines[index])?)))

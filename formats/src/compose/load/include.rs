@@ -44,7 +44,8 @@ impl Loader<'_> {
         };
         self.scopes += 1;
         if including.contains(first) || including.len() >= CHAIN_MAX || self.scopes > INCLUDES_MAX {
-            let text = format!("circular or too deeply nested `include`: {} → {first}", including.join(" → "));
+            let text =
+                format!("circular or too deeply nested `include`: {} → {first}", including.join(" → "));
             self.refuse(&entry.at, &["include"], text);
             return None;
         }

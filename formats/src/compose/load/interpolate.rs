@@ -88,7 +88,9 @@ impl Expansion<'_> {
                 }
             }
         } else {
-            Err(format!("invalid interpolation `${{{inside}}}`; expected a form such as `${{{name}:-default}}`"))
+            Err(format!(
+                "invalid interpolation `${{{inside}}}`; expected a form such as `${{{name}:-default}}`"
+            ))
         }
     }
 

@@ -22,7 +22,10 @@ impl SyntaxError {
 /// The text without its byte order mark, whose lines end with a line feed.
 pub fn decoded(bytes: &[u8]) -> Result<String, SyntaxError> {
     if bytes.len() > BYTES_MAX {
-        return Err(SyntaxError::new(1, format!("the file is {} bytes, but the maximum is 4 MiB", bytes.len())));
+        return Err(SyntaxError::new(
+            1,
+            format!("the file is {} bytes, but the maximum is 4 MiB", bytes.len()),
+        ));
     }
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,

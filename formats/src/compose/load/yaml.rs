@@ -111,8 +111,9 @@ impl Builder<'_> {
             },
             Event::Alias(id) => {
                 let found = self.anchors.get(&id);
-                let (node, size) =
-                    found.ok_or_else(|| SyntaxError::new(at.line, "the alias refers to an anchor that contains it"))?;
+                let (node, size) = found.ok_or_else(|| {
+                    SyntaxError::new(at.line, "the alias refers to an anchor that contains it")
+                })?;
                 if self.frames.len() + size.depth > DEPTH_MAX {
                     return Err(too_deep(at.line));
                 }

@@ -12,7 +12,7 @@ mod task;
 
 use super::fields;
 use crate::draft::{ContentDraft, ServiceDraft};
-use crate::note::{Note, Refused};
+use crate::note::{Note, Rejection};
 use rswarm_control::admission::NetworkSpec;
 use rswarm_control::model::{ContentKind, Dependencies, EndpointSpec, Labels, Mode};
 use rswarm_control::model::{ServiceSpec, TaskSpec, UpdateConfig};
@@ -57,7 +57,7 @@ impl Absent<'_> {
 ///
 /// # Errors
 /// If a value is invalid or not supported.
-pub fn service(json: &Json, absent: Absent) -> Result<(ServiceDraft, Vec<Note>), Refused> {
+pub fn service(json: &Json, absent: Absent) -> Result<(ServiceDraft, Vec<Note>), Rejection> {
     let before = absent.spec();
     fields::read(json, |from| service::spec(from, &before))
 }
@@ -67,7 +67,7 @@ pub fn service(json: &Json, absent: Absent) -> Result<(ServiceDraft, Vec<Note>),
 ///
 /// # Errors
 /// As for [`service`].
-pub fn submitted_service(json: &Json, absent: Absent) -> Result<(ServiceDraft, Json, Vec<Note>), Refused> {
+pub fn submitted_service(json: &Json, absent: Absent) -> Result<(ServiceDraft, Json, Vec<Note>), Rejection> {
     let before = absent.spec();
     fields::read_canonical(json, |from| service::spec(from, &before))
 }
@@ -76,7 +76,7 @@ pub fn submitted_service(json: &Json, absent: Absent) -> Result<(ServiceDraft, J
 ///
 /// # Errors
 /// If a value is invalid or not supported.
-pub fn network(json: &Json) -> Result<(NetworkSpec, Vec<Note>), Refused> {
+pub fn network(json: &Json) -> Result<(NetworkSpec, Vec<Note>), Rejection> {
     fields::read(json, network::spec)
 }
 
@@ -85,7 +85,7 @@ pub fn network(json: &Json) -> Result<(NetworkSpec, Vec<Note>), Refused> {
 ///
 /// # Errors
 /// If a value is invalid or not supported.
-pub fn content(json: &Json, kind: ContentKind) -> Result<(ContentDraft, Vec<Note>), Refused> {
+pub fn content(json: &Json, kind: ContentKind) -> Result<(ContentDraft, Vec<Note>), Rejection> {
     fields::read(json, |from| content::draft(from, kind))
 }
 

@@ -418,7 +418,9 @@ fn a_container_in_two_networks_has_the_names_of_both_and_a_way_out() {
         table.services.push(Service { aliases, ..Service::new(other, "db", [10, 51, 0, 100]) });
         let attach = Attach { sandbox: "c".into(), networks: vec![(net(), task(2))], upstreams: Vec::new() };
         let refused = machine.overlay.attach(attach).await;
-        assert!(refused.is_err_and(|error| error.to_string().contains("network 000050 is not in the table")));
+        assert!(refused.is_err_and(|error| {
+            error.to_string().contains("network 000050 is not in this node's overlay table")
+        }));
         machine.overlay.apply(table).await.unwrap();
         let networks = vec![(net(), task(2)), (other, [10, 51, 0, 12].into())];
         let attach = Attach { sandbox: "c".into(), networks, upstreams: Vec::new() };

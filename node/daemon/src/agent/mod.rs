@@ -8,6 +8,7 @@ mod contents;
 mod copy;
 mod directory_replica;
 mod enter;
+mod event_loop;
 mod health;
 mod health_log;
 mod host_paths;
@@ -39,7 +40,6 @@ use crate::host::HostServices;
 use crate::identity::tls::Credentials;
 use crate::identity::{Identity, ManagerAddr, ca};
 use crate::rpc::dial::Dialer;
-use crate::supervisor::Supervised;
 use health_log::HealthLogs;
 pub use task_runner::image_lease;
 
@@ -53,18 +53,16 @@ use payloads::Payloads;
 use rswarm_containers::executor::{self, Executor};
 use rswarm_containers::image::Store;
 use rswarm_containers::volume::Volumes;
-use rswarm_control::assignment::{AssignedTask, Assignment, Difference};
+use rswarm_control::assignment::Assignment;
 use rswarm_control::ids::{NodeId, TaskId};
-use rswarm_control::liveness::LEASE_GRACE;
 use rswarm_control::shutdown::StopPlan;
 use rswarm_control::time::Timestamp;
-use rswarm_control::worker::{Action, Effect, Observation, Worker};
+use rswarm_control::worker::{Observation, Worker};
 use rswarm_netoverlay::peer::Underlay;
-use rswarm_netoverlay::table::NetworkId;
 use rswarm_netoverlay::{Overlay, Sockets};
 use rswarm_proto::v1 as pb;
-use rswarm_raft::Incarnation;
-use rswarm_shim::protocol::{Exit, LEASE_OVER, SHUT_DOWN, boot_ms};
+use rswarm_raft::ClusterEpoch;
+use rswarm_shim::protocol::{Exit, LEASE_OVER, SHUT_DOWN};
 use session::{Managers, Outbox, Session};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -73,7 +71,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tables::{Ports, Tables};
-use task_runner::{NetworkAddresses, TaskRunner};
+use task_runner::TaskRunner;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
@@ -89,7 +87,7 @@ const MESSAGE_QUEUE_CAPACITY: usize = 64;
 /// How long a node that leaves the cluster waits for its containers to exit.
 const CLEAR_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub use session::SeatStatus;
+pub use session::MemberStatus;
 
 /// A message from the session to the agent.
 #[allow(missing_docs, reason = "the names and types say it")]
@@ -109,9 +107,9 @@ pub enum SessionMessage {
     /// The list of managers, and this node's role.
     Managers(pb::ManagerList),
     /// The cluster has moved to this epoch, and this manager belongs to an earlier one.
-    Outdated(Incarnation),
+    Outdated(ClusterEpoch),
     /// The cluster has permanently rejected this node: it was removed, or another daemon has its identity.
-    Refused { removed: bool, words: String },
+    Rejected { removed: bool, words: String },
 }
 
 /// The role that the cluster gives this node.
@@ -122,7 +120,7 @@ pub enum AssignedRole {
     /// Worker or manager, according to this list.
     Be(pb::ManagerList),
     /// No role for now: the cluster has moved to this epoch, and this manager belongs to an earlier one.
-    Outdated(Incarnation),
+    Outdated(ClusterEpoch),
     /// The node is no longer a member, for this reason.
     Gone(String),
 }
@@ -136,7 +134,7 @@ pub struct Settings {
     pub credentials: Arc<Credentials>,
     pub dialer: Arc<Dialer>,
     /// This manager's Raft membership status, which is reported to the leader.
-    pub seat_status: watch::Receiver<SeatStatus>,
+    pub member_status: watch::Receiver<MemberStatus>,
     pub stop: CancellationToken,
     pub tracker: TaskTracker,
 }
@@ -172,7 +170,7 @@ pub struct Agent {
 impl Agent {
     /// Starts the overlay, finds the containers that run already, and looks for the leader.
     pub async fn start(settings: Settings) -> Result<Self> {
-        let Settings { host_services, node, identity, credentials, dialer, seat_status, stop, tracker } =
+        let Settings { host_services, node, identity, credentials, dialer, member_status, stop, tracker } =
             settings;
         let my_addr: SocketAddr = identity
             .advertise_addr
@@ -231,7 +229,7 @@ impl Agent {
                 })
             }),
             contact: contact_sender,
-            seat_status,
+            member_status,
             roots: roots_sender,
             reconnect: reconnect.clone(),
         };
@@ -592,373 +590,4 @@ struct AgentLoop {
     reconnect: Arc<Notify>,
     /// The agent has lost the assignment, so diffs are ignored until the leader resends it in full.
     is_behind: bool,
-}
-
-impl AgentLoop {
-    async fn run(mut self, mut inbox: Inbox, stop: CancellationToken) {
-        let mut part = Supervised::new("agent", &stop);
-        while part.panics(self.listen(&mut inbox, &stop)).await {
-            self.restart_after_panic(&mut inbox);
-        }
-    }
-
-    async fn listen(&mut self, inbox: &mut Inbox, stop: &CancellationToken) {
-        loop {
-            let lapse = self.worker.leased_until().filter(|_| self.worker.leased().next().is_some());
-            let confirmable = self.tables.confirmable();
-            tokio::select! {
-                () = stop.cancelled() => return self.tables.finish().await,
-                () = until(lapse) => {
-                    let effects = self.worker.fence(Timestamp(boot_ms()));
-                    if !effects.is_empty() {
-                        tracing::warn!(tasks = effects.len(), "the managers cannot be reached: stopping fenced tasks");
-                    }
-                    self.execute_effects(effects);
-                }
-                Some(incoming) = inbox.incoming.recv() => self.handle_queued(incoming, &mut inbox.incoming).await,
-                Some(event) = inbox.events.next() => self.handle_event(event),
-                Some((task, generation, seen)) = inbox.done.recv() => {
-                    if self.steps.get(&task).is_some_and(|(current, _)| *current == generation) {
-                        self.steps.remove(&task);
-                        self.observe(task, seen);
-                    }
-                }
-                Some((task, seen)) = inbox.found.recv() => self.observe(task, seen),
-                () = self.tables.due() => self.tables.write(),
-                () = confirmable => self.tables.confirm(),
-                Some(request) = inbox.shutdowns.recv() => {
-                    self.shutdown = Some(request);
-                    self.evict_tasks();
-                }
-                Some(sender) = inbox.clears.recv() => {
-                    self.clearing = Some(sender);
-                    self.assign(Assignment::default());
-                }
-            }
-            self.report_shutdown();
-            if self.worker.held().next().is_none()
-                && let Some(cleared) = self.clearing.take()
-            {
-                let _ = cleared.send(());
-                return;
-            }
-        }
-    }
-
-    fn handle_event(&mut self, event: executor::Event) {
-        let (container, seen) = match event {
-            executor::Event::Started { id, pid } => {
-                let Ok(container) = self.runner.executor.inspect(&id) else { return };
-                (id, started(&container, pid))
-            }
-            executor::Event::Exited { id, exit } => {
-                self.unroute(&id);
-                let is_evicted = self.runner.executor.is_evicted(&id);
-                (id, ended(&exit, is_evicted))
-            }
-            executor::Event::Missed => {
-                for container in self.runner.executor.list() {
-                    if let Some(task) = task_runner::task_of(&container.id) {
-                        self.observe(task, seen(&self.runner.executor, &container));
-                        self.watch(task);
-                    }
-                    self.retire(&container);
-                }
-                return;
-            }
-        };
-        if let Some(task) = task_runner::task_of(&container) {
-            self.observe(task, seen);
-            self.watch(task);
-        }
-    }
-
-    /// Runs a container's checks for as long as it runs.
-    fn watch(&mut self, task: TaskId) {
-        match self.runner.executor.inspect(&task_runner::container_id(task)) {
-            Ok(executor::Container { labels, state: executor::State::Running(running), .. }) => {
-                self.checkers.begin(task, &labels, &running);
-            }
-            Ok(_) | Err(_) => self.checkers.end(task),
-        }
-    }
-
-    fn watch_all(&mut self) {
-        for task in self.worker.held().map(|(task, _)| task).collect::<Vec<_>>() {
-            self.watch(task);
-        }
-    }
-
-    /// Immediately notifies all nodes that a container has exited, so that their overlays send it no more
-    /// connections. The leader does the same later, when it has the report.
-    fn unroute(&self, container: &str) {
-        let Ok(ended) = self.runner.executor.inspect(container) else { return };
-        self.retire(&ended);
-        let (overlay, attachments) = (self.runner.overlay.clone(), task_runner::places(&ended.labels));
-        crate::background::spawn(async move {
-            if let Err(error) = overlay.ended(attachments).await {
-                tracing::debug!(%error, "cannot notify other nodes that a task has exited");
-            }
-        });
-    }
-
-    /// Removes the network and the socket of an exited container. The container itself stays for inspection.
-    fn retire(&self, container: &executor::Container) {
-        if !matches!(container.state, executor::State::Exited(_)) {
-            return;
-        }
-        self.runner.sockets.close(&container.id);
-        let (overlay, attachments) = (self.runner.overlay.clone(), task_runner::places(&container.labels));
-        let id = container.id.clone();
-        crate::background::spawn(async move {
-            if let Err(error) = overlay.retire(&id, attachments).await {
-                tracing::debug!(container = id, %error, "cannot remove the container's network");
-            }
-        });
-    }
-
-    /// Handles this message and those queued behind it. Of several tables only the last is applied.
-    async fn handle_queued(&mut self, first: SessionMessage, waiting: &mut mpsc::Receiver<SessionMessage>) {
-        let behind = std::iter::from_fn(|| waiting.try_recv().ok()).take(MESSAGE_QUEUE_CAPACITY);
-        for incoming in std::iter::once(first).chain(behind) {
-            // An assignment may need the networks of an earlier table.
-            if matches!(incoming, SessionMessage::Assignment(_) | SessionMessage::Difference(_)) {
-                self.tables.apply_pending(&self.runner.overlay).await;
-            }
-            self.handle(incoming);
-        }
-        self.tables.apply_pending(&self.runner.overlay).await;
-    }
-
-    fn handle(&mut self, incoming: SessionMessage) {
-        if self.clearing.is_some() {
-            return;
-        }
-        match incoming {
-            SessionMessage::Assignment(message) => match Assignment::try_from(message) {
-                Ok(assignment) => {
-                    self.is_behind = false;
-                    self.assign(assignment);
-                }
-                Err(error) => tracing::error!(%error, "cannot decode the assignment from the leader"),
-            },
-            SessionMessage::Difference(_) if self.is_behind => {}
-            SessionMessage::Difference(message) => match Difference::try_from(message) {
-                Ok(difference) => {
-                    let mut assignment = std::mem::take(&mut self.assignment);
-                    assignment.follow(difference);
-                    self.assign(assignment);
-                }
-                Err(error) => tracing::error!(%error, "cannot decode the assignment from the leader"),
-            },
-            SessionMessage::Payload(chunk) => {
-                if let Err(error) = self.runner.payloads.put(&chunk) {
-                    let error = format!("{error:#}");
-                    tracing::error!(payload = chunk.payload, error, "cannot store a secret or config");
-                }
-            }
-            SessionMessage::Confirmed(sent_at) => self.confirmed(sent_at),
-            SessionMessage::Table(message) => self.tables.table(message),
-            SessionMessage::News(message) => self.tables.news(&message),
-            SessionMessage::Managers(list) => {
-                self.orders.send_replace(AssignedRole::Be(list));
-            }
-            SessionMessage::Outdated(by) => {
-                // Tasks on this node keep running until an operator intervenes.
-                self.orders.send_replace(AssignedRole::Outdated(by));
-            }
-            SessionMessage::Refused { removed, words: reason } => {
-                if removed {
-                    // The node's tasks have been replaced elsewhere.
-                    self.assign(Assignment::default());
-                }
-                self.orders.send_replace(AssignedRole::Gone(reason));
-            }
-        }
-    }
-
-    /// Extends the leases of fenced tasks, both in this daemon and in their shims.
-    fn confirmed(&mut self, sent_at: Timestamp) {
-        let effects = self.worker.renew(sent_at, Timestamp(boot_ms()));
-        self.execute_effects(effects);
-        let Some(until) = self.worker.leased_until() else { return };
-        let until = until.after(LEASE_GRACE).0;
-        for task in self.worker.leased() {
-            let executor = self.runner.executor.clone();
-            crate::background::spawn(async move {
-                // A task that has not started yet, or has exited, needs no lease.
-                if let Err(error) = executor.lease(&task_runner::container_id(task), until).await {
-                    tracing::trace!(%task, %error, "lease not renewed");
-                }
-            });
-        }
-    }
-
-    fn assign(&mut self, assignment: Assignment) {
-        let effects = self.worker.assign(&assignment);
-        self.outbox.keep(|task| assignment.tasks.contains_key(task));
-        self.runner.payloads.keep(&assignment.payloads);
-        self.update_stop_plan(&assignment);
-        self.assignment_sender.send_replace(Arc::new(assignment.clone()));
-        self.assignment = assignment;
-        self.execute_effects(effects);
-    }
-
-    fn observe(&mut self, task: TaskId, seen: Observation) {
-        let effects = self.worker.observe(task, seen);
-        self.execute_effects(effects);
-    }
-
-    fn report(&self, report: rswarm_control::Report) {
-        self.outbox.put(report.task, (&route_ports::complete(&self.runner, report)).into());
-    }
-
-    fn execute_effects(&mut self, effects: Vec<Effect>) {
-        for effect in effects {
-            tracing::debug!(%effect, "effect");
-            let (runner, generation) = (self.runner.clone(), effect.generation);
-            match effect.action {
-                Action::Report(report) => self.report(report),
-                Action::Prepare(task) => {
-                    let (attachments, progress) = (self.places(&task), self.progress(task.id));
-                    self.step(task.id, generation, async move {
-                    Some(match runner.prepare(&task, attachments, &progress).await {
-                        Ok(()) => Observation::Prepared,
-                        Err(error) => {
-                            tracing::warn!(task = %task.id, error = format!("{error:#}"), "cannot prepare the task");
-                            Observation::Unpreparable(format!("{error:#}"))
-                        }
-                    })
-                })
-                }
-                Action::Start(task) => {
-                    let (assigned, progress) = (self.worker.assigned(task).cloned(), self.progress(task));
-                    self.step(task, generation, async move {
-                        // An event will report that the container is running or has exited.
-                        let error = runner.start(task, assigned.as_ref(), &progress).await.err()?;
-                        tracing::warn!(%task, error = format!("{error:#}"), "cannot start the task");
-                        Some(Observation::Ended { exit_code: error_code(&error), error: format!("{error:#}") })
-                    })
-                }
-                Action::Retune { task, delay } => self.step(task.id, generation, async move {
-                    tokio::time::sleep(delay).await;
-                    Some(match runner.retune(&task).await {
-                        Ok(()) => {
-                            tracing::info!(task = %task.id, "the task's limits and files are up to date");
-                            Observation::UpdatedInPlace
-                        }
-                        Err(error) => {
-                            let error = format!("{error:#}");
-                            tracing::warn!(task = %task.id, error, "cannot change the task's limits or files");
-                            Observation::UpdateRejected(error)
-                        }
-                    })
-                }),
-                Action::Stop { task, grace, delay } => {
-                    self.checkers.end(task);
-                    self.step(task, generation, async move {
-                        tokio::time::sleep(delay).await;
-                        runner.stop(task, grace).await
-                    })
-                }
-                Action::Evict { task, grace, delay } => {
-                    self.checkers.end(task);
-                    self.step(task, generation, async move {
-                        shutdown::mark_evicted(&runner.executor, task).await;
-                        tokio::time::sleep(delay).await;
-                        runner.stop(task, grace).await
-                    })
-                }
-                Action::Remove(task) => self.step(task, generation, async move {
-                    while let Err(error) = runner.remove(task).await {
-                        tracing::warn!(%task, error = format!("{error:#}"), "cannot remove the task; retrying");
-                        tokio::time::sleep(RETRY_INTERVAL).await;
-                    }
-                    Some(Observation::Gone)
-                }),
-            }
-        }
-    }
-
-    /// Runs a step in the background. An earlier step for the same task is aborted, because the later one
-    /// replaces it.
-    fn step(
-        &mut self,
-        task: TaskId,
-        generation: u64,
-        work: impl Future<Output = Option<Observation>> + Send + 'static,
-    ) {
-        if let Some((_, earlier)) = self.steps.remove(&task) {
-            earlier.abort();
-        }
-        let done = self.done.clone();
-        let step = crate::background::spawn(async move {
-            if let Some(seen) = work.await {
-                let _ = done.send((task, generation, seen)).await;
-            }
-        });
-        self.steps.insert(task, (generation, step.abort_handle()));
-    }
-}
-
-impl AgentLoop {
-    /// A function that shows in a task's status what a step is waiting for.
-    fn progress(&self, task: TaskId) -> impl Fn(String) + Send + Sync + use<> {
-        let found = self.found.clone();
-        move |message| {
-            let found = found.clone();
-            crate::background::spawn(async move {
-                found.send((task, Observation::Preparing(message))).await.is_ok()
-            });
-        }
-    }
-
-    /// A task's addresses, with the VNIs of their networks.
-    fn places(&self, task: &AssignedTask) -> NetworkAddresses {
-        let attachment = |(network, address): &(_, _)| {
-            Some((NetworkId::new(self.assignment.networks.get(network)?.vni)?, *address))
-        };
-        task.addresses.iter().filter_map(attachment).collect()
-    }
-
-    /// Restores the DNS server and the socket of containers that an earlier daemon started, and repairs their
-    /// networks.
-    async fn restore_networks(&self) {
-        for container in self.runner.executor.list() {
-            self.retire(&container);
-            if matches!(container.state, executor::State::Exited(_)) {
-                continue;
-            }
-            if let Err(error) = self.runner.resume(&container).await {
-                tracing::warn!(
-                    container = container.id,
-                    error = format!("{error:#}"),
-                    "cannot restore the container's network"
-                );
-            }
-            // Others get theirs when they start.
-            if matches!(container.state, executor::State::Running(_))
-                && let Err(error) = self.runner.sockets.open(&self.runner.executor, &container).await
-            {
-                let error = format!("{error:#}");
-                tracing::warn!(container = container.id, error, "the container cannot reach Docker's API");
-            }
-        }
-    }
-}
-
-/// Waits until a [`boot_ms`] timestamp, or forever if there is none.
-async fn until(moment: Option<Timestamp>) {
-    match moment {
-        None => std::future::pending().await,
-        Some(at) => tokio::time::sleep(Duration::from_millis(at.0.saturating_sub(boot_ms()))).await,
-    }
-}
-
-/// The exit code that a shell would use: 127 for a missing program, 126 for one that cannot be executed.
-fn error_code(error: &anyhow::Error) -> Option<i32> {
-    match error.downcast_ref::<executor::Error>() {
-        Some(executor::Error::Start { code, .. }) => Some(*code),
-        _ => None,
-    }
 }

@@ -13,7 +13,7 @@ use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::dispatcher_client::DispatcherClient;
 use rswarm_proto::v1::from_node::What as Up;
 use rswarm_proto::v1::to_node::What as Down;
-use rswarm_raft::Incarnation;
+use rswarm_raft::ClusterEpoch;
 use rswarm_shim::protocol::boot_ms;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -233,7 +233,7 @@ pub struct Session {
     pub hello: Box<dyn Fn() -> BoxFuture<'static, pb::Hello> + Send + Sync>,
     /// The time of the leader's last message.
     pub contact: watch::Sender<Option<Instant>>,
-    pub seat_status: watch::Receiver<SeatStatus>,
+    pub member_status: watch::Receiver<MemberStatus>,
     /// The trusted root certificates, as the leader last sent them.
     pub roots: watch::Sender<Option<pb::Roots>>,
     /// Notified to reconnect and rediscover the leader.
@@ -242,9 +242,9 @@ pub struct Session {
 
 /// A node's Raft membership status, which it sends so that the leader does not rely on an outdated one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SeatStatus {
+pub struct MemberStatus {
     /// The last cluster epoch in which the node took part.
-    pub incarnation: Incarnation,
+    pub incarnation: ClusterEpoch,
     /// The node's Raft member ID; 0 for none.
     pub seat: u64,
     /// That member's log is lost or corrupt.
@@ -291,7 +291,7 @@ impl Session {
                 Ok(SessionOutcome::Outdated) => tokio::select! {
                     () = stop.cancelled() => return,
                     () = self.reconnect.notified() => {}
-                    changed = self.seat_status.changed() => if changed.is_err() { return },
+                    changed = self.member_status.changed() => if changed.is_err() { return },
                 },
                 Ok(SessionOutcome::NotLeader) => {
                     tracing::debug!(manager = %manager.addr, "manager is not the leader");
@@ -356,8 +356,8 @@ impl Session {
     async fn run_session(&self, manager: &ManagerAddr, connect_timeout: Duration) -> Result<SessionOutcome> {
         let channel = self.dialer.channel(&manager.node, &manager.addr, Purpose::Calls)?;
         let (up, messages) = mpsc::channel(64);
-        let mut seat_status = self.seat_status.clone();
-        let seat = *seat_status.borrow_and_update();
+        let mut member_status = self.member_status.clone();
+        let seat = *member_status.borrow_and_update();
         let hello = self.hello_message(seat).await;
         up.send(pb::FromNode { what: Some(hello) }).await.context("cannot queue the hello message")?;
         let mut client = DispatcherClient::new(channel).max_decoding_message_size(64 << 20);
@@ -388,8 +388,8 @@ impl Session {
                     let heartbeat = Up::Heartbeat(pb::Heartbeat { sequence });
                     up.try_send(pb::FromNode { what: Some(heartbeat) }).context("the connection is stalled")?;
                 }
-                Ok(()) = seat_status.changed() => {
-                    let seat = *seat_status.borrow_and_update();
+                Ok(()) = member_status.changed() => {
+                    let seat = *member_status.borrow_and_update();
                     let hello = self.hello_message(seat).await;
                     up.send(pb::FromNode { what: Some(hello) }).await.context("the leader closed the connection")?;
                 }
@@ -436,8 +436,8 @@ impl Session {
         }
     }
 
-    async fn hello_message(&self, seat_status: SeatStatus) -> Up {
-        let SeatStatus { incarnation, seat, lost } = seat_status;
+    async fn hello_message(&self, member_status: MemberStatus) -> Up {
+        let MemberStatus { incarnation, seat, lost } = member_status;
         let hello = (self.hello)().await;
         Up::Hello(pb::Hello {
             incarnation: incarnation.0,
@@ -461,7 +461,8 @@ impl Session {
                 return Ok(());
             }
             Down::Managers(list) => {
-                let (theirs, ours) = (Incarnation(list.incarnation), self.seat_status.borrow().incarnation);
+                let (theirs, ours) =
+                    (ClusterEpoch(list.incarnation), self.member_status.borrow().incarnation);
                 if theirs.precedes(ours) {
                     bail!("the manager belongs to cluster epoch {theirs}, but the current epoch is {ours}");
                 }
@@ -493,7 +494,7 @@ impl Session {
         match refusal.reason() {
             Reason::NotLeader | Reason::Unspecified => Ok(SessionOutcome::NotLeader),
             Reason::Outdated => {
-                let by = Incarnation(refusal.incarnation);
+                let by = ClusterEpoch(refusal.incarnation);
                 tracing::error!(incarnation = %by, "the cluster was re-created without this manager");
                 let _ = self.incoming.send(SessionMessage::Outdated(by)).await;
                 Ok(SessionOutcome::Outdated)
@@ -509,7 +510,7 @@ impl Session {
     async fn give_up(&self, removed: bool, reason: String) {
         tracing::error!(why = %reason, "the cluster has rejected this node");
         // An error means that the agent has stopped, and needs no message.
-        let _ = self.incoming.send(SessionMessage::Refused { removed, words: reason }).await;
+        let _ = self.incoming.send(SessionMessage::Rejected { removed, words: reason }).await;
     }
 }
 

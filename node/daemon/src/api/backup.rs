@@ -16,7 +16,7 @@ use rswarm_proto::backup::{self, key::Key};
 use rswarm_proto::secret::random;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::store::BackupHeader;
-use rswarm_raft::{Incarnation, RaftId};
+use rswarm_raft::{ClusterEpoch, RaftId};
 use std::io::{self, Read, Write};
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
@@ -155,7 +155,7 @@ impl Local {
             description: crate::machine::describe(&host_services, Underlay::of(advertise.ip()).await).await,
         };
         let tail = u32::from_le_bytes(random());
-        let of_backup = Incarnation(backup.cluster().map_or(1, |cluster| cluster.incarnation));
+        let of_backup = ClusterEpoch(backup.cluster().map_or(1, |cluster| cluster.incarnation));
         let incarnation = of_backup.restored(clock::now().0 / 1000, tail);
         let Restored { state, node, seat: member_id } =
             restore(&backup, &founder, incarnation.0, clock::now())?;

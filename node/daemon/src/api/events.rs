@@ -10,7 +10,7 @@ use rswarm_proto::v1 as pb;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 /// The maximum number of events in one message.
 const BATCH_MAX: usize = 500;
@@ -21,10 +21,7 @@ impl pb::event_log_server::EventLog for Control {
 
     async fn events(&self, request: Request<pb::EventsRequest>) -> Reply<Self::EventsStream> {
         let manager = self.manager().map_err(|_| {
-            Status::failed_precondition(format!(
-                "{} and does not store events\nhelp: run the command on a manager; `rswarm status` lists the managers",
-                errors::IS_WORKER
-            ))
+            errors::Reason::NotManager.status(" and does not store events\nhelp: run the command on a manager; `rswarm status` lists the managers")
         })?;
         let view = manager.cluster().view().clone();
         let (sender, receiver) = mpsc::channel(16);

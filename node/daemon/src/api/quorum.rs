@@ -71,9 +71,9 @@ pub fn without_leader(voters: &[Voter], leaderless: Duration) -> Advice {
 }
 
 /// The messages for a worker that has not heard from a leader for this long; `None` if it never has.
-pub fn without_contact(managers: &[Voter], unheard_for: Option<Duration>) -> Advice {
-    let since = unheard_for
-        .map_or("since its daemon started".into(), |unheard_for| format!("for {}", seconds(unheard_for)));
+pub fn without_contact(managers: &[Voter], stale_for: Option<Duration>) -> Advice {
+    let since = stale_for
+        .map_or("since its daemon started".into(), |stale_for| format!("for {}", seconds(stale_for)));
     let mut problems = vec![format!(
         "this node has not heard from a leader {since}; containers that exit are not restarted"
     )];

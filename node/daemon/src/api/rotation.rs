@@ -4,8 +4,8 @@ use crate::identity::{ca, token};
 use crate::manager::cluster::Cluster;
 use crate::rpc::Sink;
 use rswarm_containers::wall_clock;
-use rswarm_control::authority::{self, NextRoot};
 use rswarm_control::model::{Cluster as Model, JoinTokens, Secret};
+use rswarm_control::root_ca::{self, NextRoot};
 use rswarm_control::state::State;
 use rswarm_proto::secret::random;
 use rswarm_proto::v1 as pb;
@@ -46,7 +46,7 @@ pub fn next(state: &State) -> Result<NextRoot, Status> {
 
 /// The progress of a rotation; `None` if none is in progress.
 pub fn progress(state: &State) -> Option<pb::RotationProgress> {
-    let progress = authority::progress(state)?;
+    let progress = root_ca::progress(state)?;
     let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
     let awaited = progress.awaited.iter().filter_map(|node| state.node(*node)).take(NAMED_MAX);
     Some(pb::RotationProgress {

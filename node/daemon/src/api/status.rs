@@ -63,7 +63,7 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
     response.node_id = identity.node;
     response.cluster_id = identity.cluster;
     response.addr = identity.advertise_addr;
-    response.incarnation = rswarm_raft::Incarnation(identity.incarnation).number();
+    response.incarnation = rswarm_raft::ClusterEpoch(identity.incarnation).number();
     response.role = pb::Role::Worker.into();
     response.clock_offset_ms = clock::offset_ms();
     if let Some(denial) = member.refused() {
@@ -123,9 +123,9 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
 
 /// The status of a worker: the known managers, and whether they respond.
 fn node_status(member: &Member, response: &mut pb::StatusResponse) {
-    let unheard_for = member.agent().silent_for();
+    let stale_for = member.agent().silent_for();
     response.leader_id = member.agent().leader().map(|leader| leader.node).unwrap_or_default();
-    response.quorum = unheard_for.is_some_and(|unheard_for| unheard_for < UNRESPONSIVE_AFTER);
+    response.quorum = stale_for.is_some_and(|stale_for| stale_for < UNRESPONSIVE_AFTER);
     let managers = member.agent().managers();
     response.managers = managers
         .iter()
@@ -145,7 +145,7 @@ fn node_status(member: &Member, response: &mut pb::StatusResponse) {
     if response.quorum || !response.error.is_empty() {
         return;
     }
-    response.leaderless_since_ms = unheard_for.map_or(response.started_at_ms, ago);
+    response.leaderless_since_ms = stale_for.map_or(response.started_at_ms, ago);
     let voters: Vec<Voter> = managers
         .into_iter()
         .map(|manager| Voter {
@@ -158,7 +158,7 @@ fn node_status(member: &Member, response: &mut pb::StatusResponse) {
         response.problems.push(format!("a manager rejects this node: {reason}"));
         return;
     }
-    let advice = quorum::without_contact(&voters, unheard_for);
+    let advice = quorum::without_contact(&voters, stale_for);
     response.problems.extend(advice.problems);
     response.cures.extend(advice.cures);
 }
@@ -208,13 +208,13 @@ fn manager_status(
     response.tasks_wanted = convergence::all_wanted(&state);
 
     let up = started_at.elapsed().unwrap_or_default();
-    let leaderless = raft.quorum_heard_at.map_or(up, |at| at.elapsed());
+    let leaderless = raft.quorum_seen_at.map_or(up, |at| at.elapsed());
     let missing = |member_id: rswarm_raft::RaftId| -> Option<Duration> {
         let heard = manager.cluster().log().heard_from(member_id);
-        let unheard_for = heard.map_or(up, |at| Instant::now().saturating_duration_since(at));
+        let stale_for = heard.map_or(up, |at| Instant::now().saturating_duration_since(at));
         // Followers hear from each other only while there is no leader; before that, contact with the leader
         // stands in for contact with all of them.
-        (member_id != raft.id && unheard_for >= UNRESPONSIVE_AFTER).then(|| unheard_for.min(leaderless))
+        (member_id != raft.id && stale_for >= UNRESPONSIVE_AFTER).then(|| stale_for.min(leaderless))
     };
     response.managers = state
         .nodes()

@@ -57,7 +57,7 @@ impl RouteSender {
 
     /// Whether the gateway has the ACME challenge responses of the latest routes.
     pub fn has_answers(&self) -> bool {
-        self.followed.borrow().has_answers_of(&self.routes.borrow())
+        self.followed.borrow().has_challenges_of(&self.routes.borrow())
     }
 
     /// Returns when the gateway has those challenge responses.
@@ -65,7 +65,7 @@ impl RouteSender {
         let (latest, mut followed) = (self.routes.borrow().clone(), self.followed.clone());
         async move {
             // Without a reconciler, there is nothing to wait for.
-            let _ = followed.wait_for(|followed| followed.has_answers_of(&latest)).await;
+            let _ = followed.wait_for(|followed| followed.has_challenges_of(&latest)).await;
         }
     }
 }

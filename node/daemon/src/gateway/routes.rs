@@ -66,7 +66,7 @@ impl Routes {
     }
 
     /// Whether a gateway with these routes serves all ACME challenge responses in `latest`.
-    pub(super) fn has_answers_of(&self, latest: &Self) -> bool {
+    pub(super) fn has_challenges_of(&self, latest: &Self) -> bool {
         latest.answers.is_empty() || self.answers == latest.answers
     }
 }

@@ -70,7 +70,7 @@ pub struct Identity {
 }
 
 fn first_incarnation() -> u64 {
-    rswarm_raft::Incarnation::FIRST.0
+    rswarm_raft::ClusterEpoch::FIRST.0
 }
 
 const FILE: &str = "identity.json";

@@ -102,7 +102,7 @@ fn certified(cert_pem: &str, key_pem: &str, above: &[&str]) -> Result<Arc<Certif
 
 /// A configuration for listeners that require a valid certificate of the cluster.
 pub fn server(credentials: Arc<Credentials>, alpn: &[u8]) -> Result<Arc<ServerConfig>> {
-    server_config(credentials, false, Expiry::Refused, alpn)
+    server_config(credentials, false, Expiry::Rejected, alpn)
 }
 
 /// The configuration for the control port. Clients without a certificate may connect, but only to join; those
@@ -130,7 +130,7 @@ fn server_config(
 
 /// A configuration for connecting to a node, which must have the requested name.
 pub fn client(credentials: Arc<Credentials>, alpn: &[u8]) -> Result<Arc<ClientConfig>> {
-    client_config(credentials, Expiry::Refused, alpn)
+    client_config(credentials, Expiry::Rejected, alpn)
 }
 
 /// A configuration for connecting to a manager whose certificate may have expired: to renew a certificate,

@@ -15,7 +15,7 @@ use std::sync::Arc;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
     /// They are rejected.
-    Refused,
+    Rejected,
     /// They still prove the identity of a node. The listener must restrict what such a node may do.
     Ignored,
 }

@@ -4,7 +4,7 @@ use crate::clock;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use rswarm_control::admission::{self, Answer, Refused, Request};
+use rswarm_control::admission::{self, Answer, Rejection, Request};
 use rswarm_control::level;
 use rswarm_control::state::{Change, Proposal, RequestId, State};
 use rswarm_control::time::Timestamp;
@@ -64,7 +64,7 @@ impl View {
 pub enum WriteError {
     /// The request was rejected.
     #[error("{0}")]
-    Refused(#[from] Refused),
+    Rejected(#[from] Rejection),
     /// There is no quorum or no leader, or this manager is not the leader.
     #[error(transparent)]
     Propose(#[from] ProposeError),
@@ -110,7 +110,7 @@ pub const FREE_DISK_HINT: &str = "free disk space there (`rswarm image prune` an
 impl From<WriteError> for Status {
     fn from(error: WriteError) -> Self {
         match error {
-            WriteError::Refused(refused) => refused_status(&refused),
+            WriteError::Rejected(refused) => refused_status(&refused),
             WriteError::Propose(ProposeError::NotLeader { .. } | ProposeError::Unavailable) => {
                 Status::unavailable(NO_QUORUM)
             }
@@ -133,15 +133,15 @@ impl From<WriteError> for Status {
 }
 
 /// The only place where rejections are converted to gRPC statuses.
-pub fn refused_status(refused: &Refused) -> Status {
+pub fn refused_status(refused: &Rejection) -> Status {
     let text = refused.to_string();
     match refused {
-        Refused::NotFound(_) => Status::not_found(text),
-        Refused::AlreadyExists(_) => Status::already_exists(text),
-        Refused::Invalid(_) => Status::invalid_argument(text),
-        Refused::FailedPrecondition(_) => Status::failed_precondition(text),
-        Refused::Conflict(_) => Status::aborted(text),
-        Refused::Denied(_) => Status::permission_denied(text),
+        Rejection::NotFound(_) => Status::not_found(text),
+        Rejection::AlreadyExists(_) => Status::already_exists(text),
+        Rejection::Invalid(_) => Status::invalid_argument(text),
+        Rejection::FailedPrecondition(_) => Status::failed_precondition(text),
+        Rejection::Conflict(_) => Status::aborted(text),
+        Rejection::Denied(_) => Status::permission_denied(text),
     }
 }
 

@@ -46,7 +46,7 @@ pub(super) struct Due {
 
 /// Publishes table deltas during a term as leader.
 pub struct DeltaPublisher {
-    editions: Mutex<DeltaLog>,
+    deltas: Mutex<DeltaLog>,
     wanted: Notify,
     /// Held while a large message is sent to a node.
     large_permits: Semaphore,
@@ -113,21 +113,21 @@ impl DeltaPublisher {
     pub fn new(state: Arc<State>) -> Self {
         let first = TableDelta { number: 1, affected: AffectedNodes::All, parts: BTreeMap::new() };
         let latest = Latest::new(first.number, state);
-        let editions = DeltaLog { retained: [Arc::new(first)].into(), latest, forgotten: 0, wanted: 0 };
+        let deltas = DeltaLog { retained: [Arc::new(first)].into(), latest, forgotten: 0, wanted: 0 };
         let [large_permits, prepare_permits] = [LARGE_SENDS_MAX, CONCURRENT_PREPARES_MAX].map(Semaphore::new);
-        Self { editions: Mutex::new(editions), wanted: Notify::new(), large_permits, prepare_permits }
+        Self { deltas: Mutex::new(deltas), wanted: Notify::new(), large_permits, prepare_permits }
     }
 
     /// The latest delta, with its state.
     pub fn latest(&self) -> Latest {
-        self.editions().latest.clone()
+        self.deltas().latest.clone()
     }
 
     /// The latest state, and all deltas after the given one if they are still retained.
     pub fn since(&self, number: u64) -> (Latest, Option<Vec<Arc<TableDelta>>>) {
-        let editions = self.editions();
-        let later = || editions.retained.iter().filter(|edition| edition.number > number).cloned().collect();
-        (editions.latest.clone(), (number >= editions.forgotten).then(later))
+        let deltas = self.deltas();
+        let later = || deltas.retained.iter().filter(|edition| edition.number > number).cloned().collect();
+        (deltas.latest.clone(), (number >= deltas.forgotten).then(later))
     }
 
     /// Acquires a permit to send a large message.
@@ -143,10 +143,10 @@ impl DeltaPublisher {
 
     /// Requests a delta that includes the log entry `index`, without delay.
     pub fn want(&self, index: u64) {
-        let mut editions = self.editions();
-        if editions.latest.state.index() < index {
-            editions.wanted = editions.wanted.max(index);
-            drop(editions);
+        let mut deltas = self.deltas();
+        if deltas.latest.state.index() < index {
+            deltas.wanted = deltas.wanted.max(index);
+            drop(deltas);
             self.wanted.notify_one();
         }
     }
@@ -154,7 +154,7 @@ impl DeltaPublisher {
     /// Publishes deltas and wakes the affected sessions, while it is polled.
     pub async fn publish(&self, view: View, session_progress: &SessionProgress) {
         let mut watch = view.watch();
-        let mut last = self.editions().latest.state.clone();
+        let mut last = self.deltas().latest.state.clone();
         session_progress.pass(last.index(), &AffectedNodes::All, false, &BTreeSet::new());
         session_progress.wake(&AffectedNodes::All);
         let mut checked = last.clone();
@@ -173,7 +173,7 @@ impl DeltaPublisher {
                 }
                 continue;
             }
-            let is_urgent = due.is_urgent || self.editions().wanted > due.all_woken;
+            let is_urgent = due.is_urgent || self.deltas().wanted > due.all_woken;
             let few = (1..=rate.lagging_max).contains(&due.hurried.len());
             tokio::select! {
                 biased;
@@ -225,20 +225,20 @@ impl DeltaPublisher {
         due: &mut Due,
     ) {
         let (affected, is_news) = {
-            let mut editions = self.editions();
-            let number = editions.latest.number + 1;
+            let mut deltas = self.deltas();
+            let number = deltas.latest.number + 1;
             let (affected, parts) = made.unwrap_or_else(|error| {
                 tracing::error!(%error, "cannot compute a table delta; sending all nodes a full resync");
-                editions.retained.clear();
-                editions.forgotten = number;
+                deltas.retained.clear();
+                deltas.forgotten = number;
                 (AffectedNodes::All, BTreeMap::new())
             });
             due.size += parts.values().map(|part| part.len() as u64).sum::<u64>();
             due.affected = std::mem::take(&mut due.affected).with(&affected);
             let to_wake = (affected.clone(), !parts.is_empty());
-            editions.retained.push_back(Arc::new(TableDelta { number, affected, parts }));
-            editions.forget();
-            editions.latest = Latest::new(number, state.clone());
+            deltas.retained.push_back(Arc::new(TableDelta { number, affected, parts }));
+            deltas.forget();
+            deltas.latest = Latest::new(number, state.clone());
             to_wake
         };
         let hurried = std::mem::take(&mut due.hurried);
@@ -252,8 +252,8 @@ impl DeltaPublisher {
         due.is_owed = true;
     }
 
-    fn editions(&self) -> MutexGuard<'_, DeltaLog> {
-        self.editions.lock().unwrap_or_else(PoisonError::into_inner)
+    fn deltas(&self) -> MutexGuard<'_, DeltaLog> {
+        self.deltas.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -305,15 +305,15 @@ mod tests {
         let (first, _) = tables.since(0);
         let empty = || Ok((AffectedNodes::These([].into()), BTreeMap::new()));
         tables.commit_delta(empty(), &first.state, &session_progress, &mut Due::default());
-        assert!(tables.since(first.number).1.is_some_and(|editions| editions.len() == 1));
+        assert!(tables.since(first.number).1.is_some_and(|deltas| deltas.len() == 1));
 
         let broken = tokio::task::spawn_blocking(|| std::panic::resume_unwind(Box::new("a bug"))).await;
         tables.commit_delta(broken, &first.state, &session_progress, &mut Due::default());
-        let (latest, editions) = tables.since(first.number + 1);
-        assert!(editions.is_none(), "a node with the edition before gets everything");
-        assert!(tables.since(latest.number).1.is_some_and(|editions| editions.is_empty()));
+        let (latest, deltas) = tables.since(first.number + 1);
+        assert!(deltas.is_none(), "a node with the edition before gets everything");
+        assert!(tables.since(latest.number).1.is_some_and(|deltas| deltas.is_empty()));
         tables.commit_delta(empty(), &first.state, &session_progress, &mut Due::default());
-        assert!(tables.since(latest.number).1.is_some_and(|editions| editions.len() == 1));
+        assert!(tables.since(latest.number).1.is_some_and(|deltas| deltas.len() == 1));
     }
 
     /// A replicated state that a leader changes turn by turn.
@@ -470,10 +470,10 @@ mod tests {
             commit_delta(another, &[]);
         }
         commit_delta(another, &[Part::Nodes]);
-        let editions = tables.since(first.number).1.expect("nothing that it needs is forgotten");
-        assert!(editions.len() <= RETAINED_MAX);
-        assert_eq!(editions.iter().filter(|edition| !edition.parts.is_empty()).count(), 1);
-        assert!(editions.iter().any(|edition| edition.touches(one)), "nor that it is to look at its tasks");
+        let deltas = tables.since(first.number).1.expect("nothing that it needs is forgotten");
+        assert!(deltas.len() <= RETAINED_MAX);
+        assert_eq!(deltas.iter().filter(|edition| !edition.parts.is_empty()).count(), 1);
+        assert!(deltas.iter().any(|edition| edition.touches(one)), "nor that it is to look at its tasks");
         for _ in 0..RETAINED_MAX {
             commit_delta(another, &[Part::Nodes]);
         }

@@ -1,34 +1,29 @@
 //! The leader's side of the nodes' sessions: sends assignments and tables to the nodes, and receives their
 //! reports.
 
+mod session;
+
 use super::cluster::{Cluster, WriteError};
 use super::deferred_reports::DeferredReports;
-use super::delta_rate;
-use super::deltas::{Latest, TableDelta};
 use super::leader_hint;
 use super::manager_list::ManagerList;
-use super::session_progress::Wake;
-use super::session_state::SessionState;
-use super::{Leadership, Manager, host_reports, payloads, volumes};
+use super::{Leadership, Manager};
 use crate::clock;
 use crate::rpc::{self, Reply, access, streamed};
 use bytes::Bytes;
 use prost::Message;
-use rswarm_control::admission::{self, Answer, Refused};
-use rswarm_control::authority;
+use rswarm_control::admission::{self, Answer, Rejection};
 use rswarm_control::ids::{NodeId, RaftId};
-use rswarm_control::model::{Node, NodeStatus, Payload, Role};
+use rswarm_control::model::Role;
 use rswarm_control::state::{Change, Report, State};
-use rswarm_proto::convert;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::to_node::What as Down;
-use rswarm_raft::Incarnation;
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicBool, Ordering};
+use rswarm_raft::ClusterEpoch;
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
-use tokio::sync::{Notify, SemaphorePermit, mpsc, watch};
-use tokio_stream::StreamExt;
+use std::time::Duration;
+use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -284,7 +279,7 @@ async fn open(
     match manager.cluster().admit(&admission::Request::OpenSession(session)).await {
         Ok((Answer::Session { epoch }, index)) => Ok(Ok((epoch, index))),
         Ok(_) => Err(Status::internal("unexpected response to a request to open a session")),
-        Err(WriteError::Refused(Refused::Denied(text)))
+        Err(WriteError::Rejected(Rejection::Denied(text)))
             if manager.cluster().state().removed_at(node).is_some() =>
         {
             Ok(Err(refusal(pb::refusal::Reason::Removed, &text)))
@@ -295,8 +290,8 @@ async fn open(
 
 /// The rejection for a manager that belongs to an earlier cluster epoch; workers simply continue.
 /// The error is for nodes that have taken part in a later epoch than this manager's.
-fn outdated(now: Incarnation, hello: &pb::Hello) -> Result<Option<Down>, Status> {
-    let theirs = Incarnation(hello.incarnation.max(Incarnation::FIRST.0));
+fn outdated(now: ClusterEpoch, hello: &pb::Hello) -> Result<Option<Down>, Status> {
+    let theirs = ClusterEpoch(hello.incarnation.max(ClusterEpoch::FIRST.0));
     if now.precedes(theirs) {
         return Err(Status::failed_precondition(format!(
             "this manager belongs to cluster epoch {now}, but the node has already been in epoch {theirs}"
@@ -423,367 +418,6 @@ struct Session {
     volumes: watch::Sender<pb::VolumeNames>,
     /// The routes and conditions of the node's machine, as it last reported them.
     host: watch::Sender<pb::HostReport>,
-}
-
-impl Session {
-    async fn run(self, mut incoming: Streaming<pb::FromNode>) {
-        let Some(wake) = self.leadership.session_progress.open(self.node, self.epoch) else {
-            let _ = self.send(superseded()).await;
-            tracing::info!(node = %self.node, "session closed: superseded by a newer one");
-            return;
-        };
-        let why = tokio::select! {
-            () = self.leadership.stop.cancelled() => "this manager is no longer the leader",
-            () = self.push(&wake) => "cannot send to the node",
-            () = self.record_certificates() => "this manager has stopped",
-            () = volumes::note(self.manager.cluster(), self.node, self.volumes.subscribe()) => "this manager has stopped",
-            () = host_reports::record(self.manager.cluster(), self.node, self.host.subscribe()) => "this manager has stopped",
-            why = self.hear(&mut incoming, &wake) => why,
-        };
-        self.leadership.session_progress.close(self.node, self.epoch);
-        tracing::info!(node = %self.node, why, "session closed");
-    }
-
-    /// Sends the node its assignment and tables, at once and whenever `wake` announces a change.
-    async fn push(&self, wake: &Wake) {
-        let tables = &self.leadership.tables;
-        // The session is served once the latest delta includes its entry.
-        tables.want(self.from);
-        let mut manager_list = self.leadership.manager_list.clone();
-        let mut session_state = SessionState::default();
-        // The generation that the node has yet to confirm, and how long to wait for that.
-        let mut in_flight: Option<(u64, Instant)> = None;
-        let mut taken = self.taken.subscribe();
-        loop {
-            let list = manager_list.borrow_and_update().clone();
-            let latest = tables.latest();
-            let (state, index) = (&latest.state, latest.state.index());
-            if index >= self.from {
-                match state.node(self.node) {
-                    None => {
-                        if state.removed_at(self.node).is_some() {
-                            let text = "this node was removed from the cluster";
-                            let _ = self.send(refusal(pb::refusal::Reason::Removed, text)).await;
-                        }
-                        return;
-                    }
-                    Some(node) if node.session > self.epoch => {
-                        let _ = self.send(superseded()).await;
-                        return;
-                    }
-                    // The leader has marked the node as down, but its session is alive.
-                    Some(node) => {
-                        if self.send_manager_list(&mut session_state, list, node).await.is_err() {
-                            return;
-                        }
-                    }
-                }
-                let missed = self.missed.swap(false, Ordering::Relaxed);
-                in_flight = in_flight.filter(|(generation, until)| {
-                    !missed && *taken.borrow() < *generation && Instant::now() < *until
-                });
-                // An urgent change does not wait until the node has confirmed the one before.
-                let is_hurried = wake.take_hurry();
-                let may_follow = is_hurried || in_flight.is_none();
-                let is_news = session_state.edition < latest.number;
-                if missed || (is_news && may_follow) {
-                    // Nor does it queue behind other nodes' changes.
-                    let (permit, is_hurried) = tokio::select! {
-                        biased;
-                        () = std::future::ready(()), if is_hurried => (None, true),
-                        () = wake.hurried() => (None, true),
-                        permit = tables.acquire_prepare_permit() => (permit, false),
-                    };
-                    // The state may have changed while waiting, and `hurried` may have consumed the signal
-                    // for it.
-                    let (latest, editions) = tables.since(session_state.edition);
-                    let missed = self.missed.swap(false, Ordering::Relaxed) || missed;
-                    let editions = editions.filter(|_| !missed);
-                    let done = self
-                        .send_updates(&mut session_state, &latest, editions, permit, (wake, is_hurried))
-                        .await;
-                    let Ok(sent) = done else { return };
-                    in_flight = sent.map(|generation| (generation, Instant::now() + DELTA_ACK_TIMEOUT));
-                }
-            }
-            if session_state.edition > latest.number {
-                // Changes of the node's own record during the wait have yet to be checked.
-                continue;
-            }
-            // Releases the state, which would otherwise stay in memory during the wait.
-            let is_behind = session_state.edition < latest.number;
-            drop(latest);
-            let may_continue = async {
-                match in_flight.filter(|_| is_behind) {
-                    Some((generation, until)) => {
-                        let confirmed = taken.wait_for(|taken| *taken >= generation);
-                        // Both the confirmation and the timeout allow the next message.
-                        let _ = tokio::time::timeout_at(until.into(), confirmed).await;
-                    }
-                    None => std::future::pending().await,
-                }
-            };
-            // Tasks that are to stop later also wait for confirmations, but of all nodes, and they delay no
-            // other message.
-            let ending = session_state.ending();
-            let may_end = async {
-                let is_heard = |node| {
-                    let state = self.manager.cluster().state();
-                    state.node(node).is_some_and(|node| node.status == NodeStatus::Ready)
-                };
-                match ending {
-                    Some((index, since)) => {
-                        self.leadership.session_progress.settled(index, since, is_heard).await
-                    }
-                    None => std::future::pending().await,
-                }
-            };
-            tokio::select! {
-                () = wake.woken() => {}
-                () = may_continue => {}
-                () = may_end => if let Some(message) = session_state.end() && self.send(message).await.is_err() { return },
-                changed = manager_list.changed() => if changed.is_err() { return },
-            }
-        }
-    }
-
-    /// Sends the list of managers and the trusted root certificates, if they have changed.
-    async fn send_manager_list(
-        &self,
-        session_state: &mut SessionState,
-        manager_list: Arc<ManagerList>,
-        node: &Arc<Node>,
-    ) -> Result<(), ()> {
-        if session_state.is_as_of(&manager_list, node) {
-            return Ok(());
-        }
-        let managers = manager_list.for_node(&self.name, Some(node));
-        if session_state.managers.as_ref() != Some(&managers) {
-            self.send(Down::Managers(managers.clone())).await?;
-            session_state.managers = Some(managers);
-        }
-        if session_state.roots != manager_list.roots {
-            if let Some(roots) = manager_list.roots.clone() {
-                self.send(Down::Roots(roots)).await?;
-            }
-            session_state.roots.clone_from(&manager_list.roots);
-        }
-        session_state.as_of = Some((manager_list, node.clone()));
-        Ok(())
-    }
-
-    /// Sends the node's table, or its changes in these `editions`, and then its assignment in the same way.
-    /// The `permit` is released afterward. Returns the generation of the table if one was sent.
-    async fn send_updates(
-        &self,
-        session_state: &mut SessionState,
-        latest: &Latest,
-        editions: Option<Vec<Arc<TableDelta>>>,
-        permit: Option<SemaphorePermit<'_>>,
-        hurry: (&Wake, bool),
-    ) -> Result<Option<u64>, ()> {
-        let (state, index) = (&latest.state, latest.state.index());
-        let is_touched = !session_state.holds()
-            || editions.as_ref().is_none_or(|all| all.iter().any(|edition| edition.touches(self.node)));
-        let (message, ends) = if is_touched { session_state.hold(state, self.node) } else { (None, false) };
-        let table = match self.follows_news {
-            true => {
-                let news = session_state.news(latest, editions).await;
-                let news = news.inspect_err(
-                    |error| tracing::error!(node = %self.node, %error, "cannot encode the node's table"),
-                );
-                news.map_err(drop)?.map(Down::News)
-            }
-            false => session_state.table(latest, self.node).map(Down::Table),
-        };
-        // The permit is released earlier if there is something to wait for below.
-        let payloads =
-            message.as_ref().map_or_else(Vec::new, |message| payloads::named(message, state, self.node));
-        let permit = permit.filter(|_| !ends && payloads.is_empty() && !table.as_ref().is_some_and(is_large));
-
-        let sent = table.as_ref().map(|_| index);
-        self.send_table(table, index, hurry).await?;
-        session_state.edition = latest.number;
-        if ends {
-            // A task is asked to stop once no node sends it new connections. A new leader does not know yet
-            // which nodes are alive, so it waits for the short time only.
-            self.leadership.session_progress.settled(index, tokio::time::Instant::now(), |_| false).await;
-        }
-        if let Some(message) = message {
-            self.send_payloads(&payloads).await?;
-            self.send(message).await?;
-        }
-        if permit.is_some() {
-            // Lets the message be sent before the next node gets the permit. Otherwise a thousand connections
-            // would have data to send at once, and delay all others.
-            tokio::task::yield_now().await;
-        }
-        Ok(sent)
-    }
-
-    /// Records the node's progress in a root CA rotation.
-    async fn record_certificates(&self) {
-        const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-        let mut papers = self.papers.subscribe();
-        while papers.changed().await.is_ok() {
-            loop {
-                let reported = papers.borrow_and_update().clone();
-                let (cluster, state) = (self.manager.cluster(), self.manager.cluster().state());
-                let Some(note) = authority::note(&state, self.node, &reported.trusted, &reported.issuer)
-                else {
-                    break;
-                };
-                if let Err(error) = cluster.commit(vec![note], clock::after(state.clock())).await {
-                    tracing::warn!(node = %self.node, %error, "cannot record the node's certificate, trying again");
-                    tokio::time::sleep(RETRY_INTERVAL).await;
-                }
-            }
-        }
-    }
-
-    /// Sends a table. Large ones need a permit, except for nodes with urgent changes, which are few.
-    async fn send_table(
-        &self,
-        table: Option<Down>,
-        index: u64,
-        (wake, is_hurried): (&Wake, bool),
-    ) -> Result<(), ()> {
-        let is_news = table.is_some();
-        let permit = match &table {
-            Some(table) if !is_hurried && is_large(table) => {
-                let (permit, is_hurried) = tokio::select! {
-                    biased;
-                    permit = self.leadership.tables.turn() => (permit, false),
-                    () = wake.hurried() => (None, true),
-                };
-                // Restores the signal that `hurried` has consumed: it may have announced a change that is
-                // newer than this table.
-                if is_hurried {
-                    wake.hurry()
-                } else {
-                    wake.wake()
-                }
-                permit
-            }
-            _ => None,
-        };
-        if let Some(table) = table {
-            self.send(table).await?;
-        }
-        self.leadership.session_progress.seen(self.node, self.epoch, index, is_news);
-        if let Some(permit) = permit {
-            let mut taken = self.taken.subscribe();
-            let _ = tokio::time::timeout(LARGE_ACK_TIMEOUT, taken.wait_for(|taken| *taken >= index)).await;
-            drop(permit);
-        }
-        Ok(())
-    }
-
-    /// Sends the payloads that the next assignment needs. They never fill the queue, so that heartbeat replies still fit.
-    async fn send_payloads(&self, all: &[Arc<Payload>]) -> Result<(), ()> {
-        for payload in all {
-            for index in 0..payloads::count(payload) {
-                let chunk = payloads::piece(payload, index);
-                let is_large = payloads::is_large(&chunk);
-                self.send(Down::Payload(chunk)).await?;
-                if is_large {
-                    payloads::taken(&self.sender).await;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    async fn send(&self, what: Down) -> Result<(), ()> {
-        self.sender.send(Ok(pb::ToNode { what: Some(what) })).await.map_err(|_| ())
-    }
-
-    async fn hear(&self, incoming: &mut Streaming<pb::FromNode>, wake: &Wake) -> &'static str {
-        use pb::from_node::What as Up;
-        // The sequence numbers and times of received heartbeats.
-        let mut beats: VecDeque<(u64, Instant)> = VecDeque::new();
-        while let Some(message) = incoming.next().await {
-            let Ok(message) = message else { return "connection lost" };
-            let heard_at = Instant::now();
-            let state = self.manager.cluster().state();
-            self.leadership.heartbeats.hear(self.node, clock::after(state.clock()));
-            if state.node(self.node).is_some_and(|node| node.status != NodeStatus::Ready) {
-                self.leadership.heartbeats.wake();
-            }
-            match message.what {
-                Some(Up::Heartbeat(_)) if !reaches_quorum(&self.manager) => {
-                    let text = "this manager has lost quorum";
-                    self.leadership.heartbeats.sent_away();
-                    let _ = self.send(refusal(pb::refusal::Reason::NotLeader, text)).await;
-                    return text;
-                }
-                Some(Up::Heartbeat(heartbeat)) => {
-                    beats.push_back((heartbeat.sequence, heard_at));
-                    let led = self.leadership.leader_lease.confirmed();
-                    let known = |(_, heard): &&(u64, Instant)| led.is_some_and(|led| *heard <= led);
-                    let confirmed = beats.iter().take_while(known).last().map_or(0, |(number, _)| *number);
-                    beats.retain(|(number, _)| *number >= confirmed);
-                    if beats.len() > UNCONFIRMED_HEARTBEATS_MAX {
-                        beats.pop_front();
-                    }
-                    let pause = delta_rate::heartbeat(self.leadership.session_progress.sessions());
-                    let reply = pb::HeartbeatReply {
-                        sequence: heartbeat.sequence,
-                        confirmed,
-                        pause_ms: pause.as_millis() as u32,
-                        now_ms: clock::after(state.clock()).0,
-                    };
-                    // A node that does not read its replies will notice by itself that the session is too
-                    // slow.
-                    let _ = self.sender.try_send(Ok(pb::ToNode { what: Some(Down::Heartbeat(reply)) }));
-                }
-                Some(Up::Reports(reports)) => {
-                    if reports.reports.len() > REPORTS_MAX {
-                        return "too many reports in one message";
-                    }
-                    let reports: Result<Vec<Report>, _> = reports
-                        .reports
-                        .into_iter()
-                        .map(|report| convert::report(self.node, report))
-                        .collect();
-                    match reports {
-                        Ok(reports) => self.leadership.reports.add(reports),
-                        Err(error) => {
-                            tracing::warn!(node = %self.node, %error, "cannot decode a report");
-                            return "cannot decode a report";
-                        }
-                    }
-                }
-                Some(Up::Taken(generation)) => {
-                    self.leadership.session_progress.taken(self.node, self.epoch, generation);
-                    self.taken.send_replace(generation);
-                }
-                Some(Up::Missed(generation)) => {
-                    tracing::warn!(node = %self.node, generation, "the node cannot apply a directory delta; sending a full resync");
-                    self.missed.store(true, Ordering::Relaxed);
-                    wake.wake();
-                }
-                Some(Up::Papers(papers)) => {
-                    self.papers.send_replace(papers);
-                }
-                Some(Up::Volumes(names)) => {
-                    self.volumes.send_replace(names);
-                }
-                Some(Up::Host(report)) => {
-                    self.host.send_replace(report);
-                }
-                // The node repeats this message when its Raft membership has changed.
-                Some(Up::Hello(hello)) => {
-                    if let Err(error) = replace_lost_member(&self.manager, self.node, &hello).await {
-                        tracing::warn!(node = %self.node, %error, "cannot assign the manager a new Raft member ID");
-                        return "the node needs a new Raft member ID";
-                    }
-                }
-                None => {}
-            }
-        }
-        "the node closed the connection"
-    }
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ use cluster::{Cluster, Fsm, View};
 use leader::HeartbeatMonitor;
 use rswarm_control::ids::ClusterId;
 use rswarm_control::model::NodeStatus;
-use rswarm_raft::{ClusterTag, Config, Incarnation, Log, Member, RaftId, Role};
+use rswarm_raft::{ClusterEpoch, ClusterTag, Config, Log, Member, RaftId, Role};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +55,7 @@ pub struct LogLocation {
     pub state_dir: PathBuf,
     pub seat: u64,
     pub cluster: ClusterId,
-    pub incarnation: Incarnation,
+    pub incarnation: ClusterEpoch,
     /// Whether to use longer Raft timeouts, for wide-area networks.
     pub patient: bool,
 }
@@ -233,7 +233,7 @@ async fn begin_leadership(
     let state = cluster.state();
     // The first manager of a new cluster has no other nodes to wait for.
     let leaderless = match state.nodes().nth(1) {
-        Some(_) => cluster.log().leader_heard_at().map(|at| at.elapsed()),
+        Some(_) => cluster.log().leader_seen_at().map(|at| at.elapsed()),
         None => Some(Duration::ZERO),
     };
     let heartbeats = Arc::new(HeartbeatMonitor::new(clock::after(state.clock()), leaderless));
@@ -264,9 +264,9 @@ async fn begin_leadership(
     tracker.spawn(stop.clone().run_until_cancelled_owned(orders));
     let (listed, manager_list) = watch::channel(Arc::new(manager_list::ManagerList::of(cluster)));
     let of = cluster.clone();
-    let roster_keeper =
+    let roster_reconciler =
         supervisor::keep("roster", stop.clone(), move || manager_list::keep(of.clone(), listed.clone()));
-    tracker.spawn(stop.clone().run_until_cancelled_owned(roster_keeper));
+    tracker.spawn(stop.clone().run_until_cancelled_owned(roster_reconciler));
     let leader_lease = leader_lease::LeaderLease::default();
     let (of, asker, until) = (cluster.clone(), leader_lease.clone(), stop.clone());
     let ask = move || asker.clone().ask(of.clone(), term, until.clone());

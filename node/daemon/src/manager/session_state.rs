@@ -107,10 +107,10 @@ impl SessionState {
     pub async fn news(
         &mut self,
         latest: &Latest,
-        editions: Option<Vec<Arc<TableDelta>>>,
+        deltas: Option<Vec<Arc<TableDelta>>>,
     ) -> Result<Option<pb::TableNews>, JoinError> {
-        let editions = editions.filter(|_| self.generation != 0);
-        if editions.is_none() {
+        let deltas = deltas.filter(|_| self.generation != 0);
+        if deltas.is_none() {
             (self.generation, self.parts) = (0, BTreeSet::new());
         }
         let networks = self.held.iter().flat_map(|held| held.networks.keys().copied());
@@ -120,8 +120,8 @@ impl SessionState {
         let mut parts = Vec::new();
         for part in &needed {
             if self.parts.contains(part) {
-                let editions = editions.iter().flatten();
-                parts.extend(editions.filter_map(|edition| edition.parts.get(part).cloned()));
+                let deltas = deltas.iter().flatten();
+                parts.extend(deltas.filter_map(|edition| edition.parts.get(part).cloned()));
             } else {
                 parts.push(latest.whole(*part).await?);
             }
@@ -306,10 +306,10 @@ mod tests {
                 .await;
             let now = endpoints::of(&bed.state, bed.node);
 
-            let (latest, editions) = tables.since(each.edition);
+            let (latest, deltas) = tables.since(each.edition);
             each.hold(&bed.state, bed.node);
             let changes =
-                each.news(&latest, editions).await.expect("it can be said").expect("something has changed");
+                each.news(&latest, deltas).await.expect("it can be said").expect("something has changed");
             each.edition = latest.number;
             sizes.push(changes.parts.iter().map(|part| part.len()).sum::<usize>());
             assert_eq!(by_each.follow(&changes), Ok(()));
@@ -321,14 +321,11 @@ mod tests {
 
             // Sometimes more editions are skipped than are kept.
             if [0, 3, 4, 70, 99].contains(&round) {
-                let (latest, editions) = tables.since(some.edition);
-                assert_eq!(editions.is_none(), round == 70, "{round}");
+                let (latest, deltas) = tables.since(some.edition);
+                assert_eq!(deltas.is_none(), round == 70, "{round}");
                 some.hold(&bed.state, bed.node);
-                let changes = some
-                    .news(&latest, editions)
-                    .await
-                    .expect("it can be said")
-                    .expect("something has changed");
+                let changes =
+                    some.news(&latest, deltas).await.expect("it can be said").expect("something has changed");
                 some.edition = latest.number;
                 assert_eq!(by_some.follow(&changes), Ok(()));
                 assert_eq!(by_some.table(bed.node), now);

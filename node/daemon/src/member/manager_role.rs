@@ -2,13 +2,13 @@
 //! failure, and shuts it down when its Raft log is lost or belongs to an earlier cluster epoch.
 
 use super::{Denial, Member};
-use crate::agent::{self, SeatStatus};
+use crate::agent::{self, MemberStatus};
 use crate::identity::Identity;
 use crate::manager::{LogLocation, Manager, log_identity};
 use anyhow::{Context, Result, bail, ensure};
 use rswarm_control::ids::ClusterId;
 use rswarm_proto::v1 as pb;
-use rswarm_raft::{Incarnation, OpenError};
+use rswarm_raft::{ClusterEpoch, OpenError};
 use std::path::Path;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -18,9 +18,9 @@ use std::time::Duration;
 const LEADERLESS_HEARTBEATS: u32 = 40;
 
 /// The state of the node's Raft membership, for the leader.
-pub(super) fn seat_status(identity: &Identity, lost: bool) -> SeatStatus {
+pub(super) fn member_status(identity: &Identity, lost: bool) -> MemberStatus {
     let seat = identity.raft_id.unwrap_or(0);
-    SeatStatus { incarnation: Incarnation(identity.incarnation), seat, lost }
+    MemberStatus { incarnation: ClusterEpoch(identity.incarnation), seat, lost }
 }
 
 /// The location of the Raft log for this member ID.
@@ -31,13 +31,13 @@ pub(super) fn log_location(
     seat: u64,
     patient: bool,
 ) -> LogLocation {
-    let incarnation = Incarnation(identity.incarnation);
+    let incarnation = ClusterEpoch(identity.incarnation);
     LogLocation { state_dir: state_dir.to_owned(), seat, cluster, incarnation, patient }
 }
 
 impl Denial {
     /// The error for a manager that belongs to an earlier cluster epoch.
-    pub(super) fn outdated(by: Incarnation) -> Self {
+    pub(super) fn outdated(by: ClusterEpoch) -> Self {
         Self {
             words: format!(
                 "the cluster was re-created on another manager after it lost quorum, and is now in epoch {by}; this \
@@ -142,9 +142,10 @@ impl Member {
     }
 
     pub(super) fn set_log_lost(&self, lost: Option<String>) {
-        let seat_status = seat_status(&self.identity(), lost.is_some());
+        let member_status = member_status(&self.identity(), lost.is_some());
         *self.lost.lock().unwrap_or_else(PoisonError::into_inner) = lost;
-        self.seat_status.send_if_modified(|before| std::mem::replace(before, seat_status) != seat_status);
+        self.member_status
+            .send_if_modified(|before| std::mem::replace(before, member_status) != member_status);
     }
 
     /// The reason why this manager's log was lost, while it waits for a new Raft member ID.
@@ -219,7 +220,7 @@ impl Member {
 
     /// Handles the cluster having moved to a later epoch. Stops this manager, and keeps its log until an operator
     /// decides.
-    async fn outdated(&self, by: Incarnation) {
+    async fn outdated(&self, by: ClusterEpoch) {
         let _changing = self.changing.lock().await;
         if self.identity().raft_id.is_none() {
             return;
@@ -254,7 +255,7 @@ impl Member {
         log_identity::give_up(&self.state_dir)?;
         *self.lost.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.refused.send_replace(None);
-        self.seat_status.send_replace(seat_status(&identity, false));
+        self.member_status.send_replace(member_status(&identity, false));
         Ok(())
     }
 
@@ -264,7 +265,7 @@ impl Member {
     /// # Errors
     /// If this node does not have the cluster's state, if the cluster has a leader, or if the log cannot be
     /// written.
-    pub async fn force_new_cluster(&self) -> Result<Incarnation> {
+    pub async fn force_new_cluster(&self) -> Result<ClusterEpoch> {
         let _changing = self.changing.lock().await;
         if let Some(denial) = self.refused() {
             bail!("{denial}");
@@ -299,7 +300,7 @@ impl Member {
         let forced = force(log_location, me).await;
         let incarnation = match &forced {
             Ok(incarnation) => *incarnation,
-            Err(_) => Incarnation(identity.incarnation),
+            Err(_) => ClusterEpoch(identity.incarnation),
         };
         let identity = self.change_identity(|next| {
             next.incarnation = incarnation.0;
@@ -320,7 +321,7 @@ impl Member {
     }
 
     /// Waits until the state belongs to the new cluster epoch.
-    async fn wait_for_epoch(&self, incarnation: Incarnation) -> Result<()> {
+    async fn wait_for_epoch(&self, incarnation: ClusterEpoch) -> Result<()> {
         const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(20);
         let manager = self.manager().context("this manager has stopped")?;
         let view = manager.cluster().view().clone();
@@ -349,13 +350,13 @@ async fn confirmed_leader(log: &rswarm_raft::Log) -> Option<String> {
     Some(log.status().leader.map_or_else(|| "an unknown address".into(), |leader| leader.addr))
 }
 
-async fn force(location: LogLocation, me: rswarm_raft::Member) -> Result<Incarnation> {
+async fn force(location: LogLocation, me: rswarm_raft::Member) -> Result<ClusterEpoch> {
     let tail = u32::from_le_bytes(rswarm_proto::secret::random());
     let forced = crate::background::spawn_blocking(move || {
         log_identity::ready(&location.state_dir, location.seat)?;
         Ok(rswarm_raft::force_new_cluster(&location.config(), &me, tail)?)
     });
-    let forced: Result<Incarnation> = forced.await.context("the Raft log writer task failed")?;
+    let forced: Result<ClusterEpoch> = forced.await.context("the Raft log writer task failed")?;
     forced.map_err(|error| match error.downcast_ref::<OpenError>() {
         Some(OpenError::Empty { .. }) => error.context("this manager has not caught up with the others yet"),
         _ => error,

@@ -8,7 +8,7 @@ use crate::identity::{Identity, ManagerAddr, ca};
 use crate::rpc::dial::Purpose;
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::select_ok;
-use rswarm_control::authority;
+use rswarm_control::root_ca;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::join_client::JoinClient;
 use std::sync::Arc;
@@ -134,5 +134,5 @@ fn renewal_due(identity: &Identity) -> Result<Duration> {
     let valid = ca::validity(&identity.cert_pem)?;
     let share =
         identity.node.bytes().fold(0u64, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into())) % 1000;
-    Ok(authority::renewal_due(&valid, share, clock::now()))
+    Ok(root_ca::renewal_due(&valid, share, clock::now()))
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Frame, SizeHint};
-use rswarm_proto::errors::IS_WORKER;
+use rswarm_proto::errors::Reason;
 use rswarm_proto::headers::{MASKED, REQUEST_ID, STALE, is_open_to_workers, is_read, request_id};
 use rswarm_proto::request_level::is_plan;
 use std::pin::Pin;
@@ -192,7 +192,7 @@ where
                         Ok(()) => forward_to_leader(&*finder, &call, begun, node, channel).await,
                         Err(status) => ForwardResult::Lost(status),
                     },
-                    Err(status) if may_be_masked && status.message().starts_with(IS_WORKER) => {
+                    Err(status) if may_be_masked && Reason::of(&status) == Some(Reason::NotManager) => {
                         ForwardResult::Responded(from_worker::forward_to_managers(&*finder, &call).await)
                     }
                     Err(status) => ForwardResult::Lost(status),

@@ -14,7 +14,7 @@ pub fn age(state: &State, log: &LogStatus) -> Age {
     let alone = log.is_leader() && log.voters.len() < 2;
     let unheard = match alone {
         true => Some(Duration::ZERO),
-        false => log.quorum_heard_at.map(|at| at.elapsed()),
+        false => log.quorum_seen_at.map(|at| at.elapsed()),
     };
     Age { index: state.index(), unheard }
 }

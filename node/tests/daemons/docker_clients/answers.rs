@@ -298,7 +298,7 @@ async fn images(docker: &Docker) {
     assert!(pieces.iter().flatten().count() > 1024);
     // An image that cannot be sent is refused, and no archive begins.
     let own = docker.export_image("rswarm/demo").try_collect::<Vec<_>>().await.expect_err("nobody needs it");
-    assert!(own.to_string().contains("is part of rswarm"), "{own}");
+    assert!(own.to_string().contains("is built into rswarm"), "{own}");
 
     let tag = TagImageOptions { repo: Some("127.0.0.1:9/other".into()), tag: Some("2".into()) };
     docker.tag_image(name, Some(tag)).await.expect("it has another name");

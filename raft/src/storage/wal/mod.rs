@@ -45,7 +45,7 @@ use super::seal::{MasterKey, TAG_BYTES, random, sync_dir};
 use crate::failpoint::reach;
 use crate::format::{EntryField, LogIdPb, VotePb};
 use crate::types::{Entry, LogId, Payload, Types, Vote};
-use crate::{Incarnation, OpenError};
+use crate::{ClusterEpoch, OpenError};
 
 pub(crate) use self::recover::Recovered;
 pub(crate) use self::segment::segments;
@@ -93,7 +93,7 @@ pub(crate) enum Op {
     /// Starts a new cluster epoch: its number, a vote for this manager, and the entry that makes
     /// it the only member.
     Force {
-        incarnation: Incarnation,
+        incarnation: ClusterEpoch,
         vote: Vote,
         entry: Entry,
         done: Done,
@@ -122,7 +122,7 @@ impl Wal {
         identity: Identity,
         key: Arc<MasterKey>,
         segment_bytes: u64,
-        incarnation: Incarnation,
+        incarnation: ClusterEpoch,
         media: &Media,
     ) -> Result<(Self, Recovered), OpenError> {
         let (mut recovered, old) = recover(dir, identity, &key)?;
@@ -349,7 +349,7 @@ impl Writer {
         segment.max_index = segment.max_index.max(Some(id.index));
     }
 
-    fn force(&mut self, incarnation: Incarnation, vote: Vote, entry: &Entry) -> io::Result<()> {
+    fn force(&mut self, incarnation: ClusterEpoch, vote: Vote, entry: &Entry) -> io::Result<()> {
         let forced = Forced { incarnation: incarnation.0, vote: vote.into(), entry: entry.into() };
         self.put(Kind::Forced(forced))?;
         self.state.incarnation = incarnation.0;

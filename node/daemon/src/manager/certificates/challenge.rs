@@ -22,7 +22,7 @@ const _: () = assert!(DNS01_TIMEOUT.as_secs() + RECORD_CHANGE_TIMEOUT.as_secs() 
 /// The CA could not validate the challenge.
 #[derive(Debug, thiserror::Error)]
 #[error("validation failed: {0}")]
-pub(super) struct Refused(String);
+pub(super) struct Rejection(String);
 
 pub(super) fn retry_policy() -> RetryPolicy {
     RetryPolicy::new().initial_delay(INITIAL_POLL_DELAY).timeout(CA_TIMEOUT)
@@ -113,7 +113,7 @@ async fn check(order: &mut Order, kind: &ChallengeType) -> Result<()> {
 
 async fn ensure_not_invalid(order: &mut Order) -> Result<()> {
     if order.state().status == OrderStatus::Invalid {
-        return Err(Refused(failure_reason(order).await).into());
+        return Err(Rejection(failure_reason(order).await).into());
     }
     Ok(())
 }

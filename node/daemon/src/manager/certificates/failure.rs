@@ -1,7 +1,7 @@
 //! Classifies the errors of an order. Only a decision of the CA counts against a host.
 
 use super::account::RegistrationFailed;
-use super::challenge::Refused;
+use super::challenge::Rejection;
 use crate::manager::cluster::WriteError;
 use instant_acme::{Error, Problem};
 use rswarm_control::certificates::OrderError;
@@ -12,29 +12,29 @@ const ACCOUNT_LIMITS: [&str; 2] = ["new-orders-per-account", "too many new order
 
 /// The failure to record; `None` for an error of the cluster itself, after which the order is simply retried. `pause`
 /// is the `Retry-After` of the CA's last response.
-pub(super) fn setback(error: &anyhow::Error, pause: Option<Duration>) -> Option<OrderError> {
-    if error.downcast_ref::<WriteError>().is_some_and(|it| !matches!(it, WriteError::Refused(_))) {
+pub(super) fn order_error(error: &anyhow::Error, pause: Option<Duration>) -> Option<OrderError> {
+    if error.downcast_ref::<WriteError>().is_some_and(|it| !matches!(it, WriteError::Rejected(_))) {
         return None;
     }
-    let mut setback = OrderError { words: format!("{error:#}"), pause, ..OrderError::default() };
+    let mut order_error = OrderError { words: format!("{error:#}"), pause, ..OrderError::default() };
     match error.downcast_ref::<Error>() {
         Some(Error::Api(problem)) if is(problem, "rateLimited") || problem.status == Some(429) => {
             let detail = problem.detail.as_deref().unwrap_or_default();
-            setback.for_all =
+            order_error.for_all =
                 error.is::<RegistrationFailed>() || ACCOUNT_LIMITS.iter().any(|it| detail.contains(it));
         }
         Some(Error::Api(problem)) if !is(problem, "badNonce") && !is(problem, "serverInternal") => {
-            setback.is_final = true;
+            order_error.is_final = true;
             if is(problem, "externalAccountRequired") {
-                setback.words += "; pass --acme-eab-kid and --acme-eab-secret to `rswarm http enable`";
+                order_error.words += "; pass --acme-eab-kid and --acme-eab-secret to `rswarm http enable`";
             }
         }
         Some(Error::Api(_) | Error::Other(_) | Error::Json(_)) => {
-            (setback.is_transient, setback.for_all) = (true, true)
+            (order_error.is_transient, order_error.for_all) = (true, true)
         }
-        _ => setback.is_final = error.is::<Refused>(),
+        _ => order_error.is_final = error.is::<Rejection>(),
     }
-    Some(setback)
+    Some(order_error)
 }
 
 /// Whether the CA does not know the account, or no longer accepts it.
@@ -64,7 +64,7 @@ mod tests {
             let problem =
                 serde_json::json!({ "type": format!("urn:ietf:params:acme:error:{kind}"), "detail": detail });
             let error = Error::Api(serde_json::from_value(problem).expect("a problem"));
-            let found = setback(&anyhow::Error::new(error).context("x"), Some(Duration::from_secs(9)))
+            let found = order_error(&anyhow::Error::new(error).context("x"), Some(Duration::from_secs(9)))
                 .expect("a setback");
             assert_eq!(
                 (found.for_all, found.is_transient, found.is_final),
@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn a_lost_quorum_does_not_count_against_a_host() {
         assert_eq!(
-            setback(&anyhow::Error::new(WriteError::Timeout).context("cannot record the order"), None),
+            order_error(&anyhow::Error::new(WriteError::Timeout).context("cannot record the order"), None),
             None
         );
     }

@@ -128,7 +128,7 @@ impl Orders {
         let state = self.cluster.state();
         let Some(issuer) = certificates::issuer_of(&state, &host) else { return host };
         let ordered = match issuer {
-            Issuer::Internal => self.issue(&host).await.map_err(|error| failure::setback(&error, None)),
+            Issuer::Internal => self.issue(&host).await.map_err(|error| failure::order_error(&error, None)),
             Issuer::Acme(acme) => {
                 let late = |_| {
                     Err(Some(OrderError {
@@ -142,10 +142,11 @@ impl Orders {
         match ordered {
             Ok(()) => tracing::info!(host, "obtained a certificate"),
             Err(None) => sleep(RETRY_INTERVAL).await,
-            Err(Some(setback)) => {
-                tracing::warn!(host, "cannot obtain a certificate: {}", setback.words);
+            Err(Some(order_error)) => {
+                tracing::warn!(host, "cannot obtain a certificate: {}", order_error.words);
                 while certificates::issuer_of(&self.cluster.state(), &host) == Some(issuer)
-                    && let Err(error) = self.record(&host, |existing, now| existing.fail(&setback, now)).await
+                    && let Err(error) =
+                        self.record(&host, |existing, now| existing.fail(&order_error, now)).await
                 {
                     tracing::debug!(host, "cannot record the failure yet: {error:#}");
                     sleep(POLL_INTERVAL).await;

@@ -14,9 +14,9 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
 /// Obtains a certificate for a host, or continues the order that another leader has begun. The error is as for
-/// [`failure::setback`].
+/// [`failure::order_error`].
 pub async fn obtain(orders: &Orders, acme: &Acme, host: &str) -> Result<(), Option<OrderError>> {
-    let https = Https::new().map_err(|error| failure::setback(&error, None))?;
+    let https = Https::new().map_err(|error| failure::order_error(&error, None))?;
     let obtained = async {
         let account = orders.account(acme, &https, None).await?;
         match attempt(orders, acme, &account, host, &https).await {
@@ -29,7 +29,7 @@ pub async fn obtain(orders: &Orders, acme: &Acme, host: &str) -> Result<(), Opti
             other => other,
         }
     };
-    obtained.await.map_err(|error| failure::setback(&error, https.pause()))
+    obtained.await.map_err(|error| failure::order_error(&error, https.pause()))
 }
 
 async fn attempt(orders: &Orders, acme: &Acme, account: &Account, host: &str, https: &Https) -> Result<()> {

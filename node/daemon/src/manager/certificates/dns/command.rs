@@ -49,7 +49,7 @@ pub(super) async fn run(
     let (task, node, addr) =
         place.with_context(|| format!("service {name} has no running, reachable task"))?;
     let channel = dialer.live(&node.to_string(), &addr, Purpose::Bulk).await?;
-    let exec = pb::ExecDoor { args: args, ..Default::default() };
+    let exec = pb::ExecDoor { args, ..Default::default() };
     let open = pb::EnterOpen { task: task.to_string(), door: Some(Door::Exec(exec)) };
     let first = pb::EnterInput { what: Some(Input::Open(open)) };
     // The stream stays open: closing it would look like a client disconnect.

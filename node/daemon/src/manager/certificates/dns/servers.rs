@@ -1,6 +1,8 @@
 //! Checks that TXT records have propagated to a zone's authoritative DNS servers, so that the CA does not validate too
-//! early. Responses are searched for each value rather than parsed: a false match only costs an attempt.
+//! early.
 
+use hickory_proto::op::{Message, MessageType, OpCode, Query};
+use hickory_proto::rr::{Name, RData, RecordType};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -39,51 +41,43 @@ pub(super) async fn await_propagation(servers: &[String], name: &str, texts: &[S
 async fn has_records(server: SocketAddr, name: &str, texts: &[String]) -> io::Result<bool> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
     socket.connect(server).await?;
-    socket.send(&encode_query(name)).await?;
-    let mut response = [0; RESPONSE_BYTES_MAX];
-    let length = timeout(QUERY_TIMEOUT, socket.recv(&mut response)).await??;
-    let has = |text: &String| response[..length].windows(text.len()).any(|part| part == text.as_bytes());
-    Ok(texts.iter().all(has))
-}
-
-/// Encodes a TXT query (RFC 1035).
-fn encode_query(name: &str) -> Vec<u8> {
-    // An ID, no flags, one question, and no records.
-    let mut bytes = vec![b'r', b's', 0, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-    for label in name.split('.') {
-        bytes.push(u8::try_from(label.len()).unwrap_or_default());
-        bytes.extend_from_slice(label.as_bytes());
-    }
-    // The root label, type TXT, and class IN.
-    bytes.extend([0, 0, 16, 0, 1]);
-    bytes
+    let id = u16::from_le_bytes(rswarm_proto::secret::random());
+    let mut query = Message::new(id, MessageType::Query, OpCode::Query);
+    query.add_query(Query::query(Name::from_ascii(name).map_err(io::Error::other)?, RecordType::TXT));
+    socket.send(&query.to_vec().map_err(io::Error::other)?).await?;
+    let mut buffer = [0; RESPONSE_BYTES_MAX];
+    let length = timeout(QUERY_TIMEOUT, socket.recv(&mut buffer)).await??;
+    let response = Message::from_vec(&buffer[..length]).map_err(io::Error::other)?;
+    let has = |text: &String| {
+        let mut records = response.answers.iter().map(|record| &record.data);
+        records.any(|data| matches!(data, RData::TXT(txt) if txt.txt_data.concat() == text.as_bytes()))
+    };
+    Ok(response.metadata.id == id && texts.iter().all(has))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_question_is_as_dig_sends_it() {
-        let bytes = encode_query("_acme-challenge.a.test");
-        assert_eq!(&bytes[12..], b"\x0f_acme-challenge\x01a\x04test\0\0\x10\0\x01");
-    }
+    use hickory_proto::rr::Record;
+    use hickory_proto::rr::rdata::TXT;
 
     #[tokio::test]
-    async fn a_server_knows_a_text_once_it_answers_with_it() {
+    async fn only_a_whole_txt_record_counts() {
         let server = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
         let address = server.local_addr().expect("it has an address");
         tokio::spawn(async move {
-            for text in ["an older one", "the text"] {
-                let mut asked = [0; 512];
-                let (length, client) = server.recv_from(&mut asked).await.expect("a question");
-                let response = [&asked[..length], text.as_bytes()].concat();
-                server.send_to(&response, client).await.expect("it is there");
+            for text in ["not the text", "the text"] {
+                let mut buffer = [0; 512];
+                let (length, client) = server.recv_from(&mut buffer).await.expect("a query");
+                let mut response = Message::from_vec(&buffer[..length]).expect("it is valid");
+                let name = response.queries[0].name().clone();
+                response.add_answer(Record::from_rdata(name, 60, RData::TXT(TXT::new(vec![text.into()]))));
+                server.send_to(&response.to_vec().expect("it is valid"), client).await.expect("it is there");
             }
         });
         let texts = ["the text".to_owned()];
-        assert!(!has_records(address, "a.test", &texts).await.expect("an answer"));
-        assert!(has_records(address, "a.test", &texts).await.expect("an answer"));
-        assert!(!await_propagation(&[], "a.test", &texts).await, "there is nobody to ask");
+        assert!(!has_records(address, "_acme-challenge.a.test", &texts).await.expect("a response"));
+        assert!(has_records(address, "_acme-challenge.a.test", &texts).await.expect("a response"));
+        assert!(!await_propagation(&[], "a.test", &texts).await, "there is no server to query");
     }
 }

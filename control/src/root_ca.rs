@@ -9,7 +9,7 @@ use crate::ids::NodeId;
 use crate::level;
 use crate::model::{Cluster, Description, JoinTokens, Node, NodeStatus, Rotation, Secret};
 use crate::plan::PlanBuilder;
-use crate::refused::Refused;
+use crate::rejection::Rejection;
 use crate::state::{Answer, Change, State};
 use crate::support;
 use crate::time::Timestamp;
@@ -171,11 +171,11 @@ pub(crate) fn rotate(
     state: &State,
     next: &NextRoot,
     now: Timestamp,
-) -> Result<(Vec<Change>, Answer), Refused> {
-    let cluster = state.cluster().ok_or_else(crate::refused::no_cluster)?;
+) -> Result<(Vec<Change>, Answer), Rejection> {
+    let cluster = state.cluster().ok_or_else(crate::rejection::no_cluster)?;
     support::rotates(state)?;
     if cluster.ca_cert_pem != next.replaces {
-        return Err(Refused::Conflict(
+        return Err(Rejection::Conflict(
             "the root certificate was replaced concurrently: check it with `rswarm ca` and try again".into(),
         ));
     }
@@ -188,7 +188,7 @@ pub(crate) fn rotate(
         }
     }
     if former.len() > SUPERSEDED_ROOTS_MAX {
-        return Err(Refused::FailedPrecondition(format!(
+        return Err(Rejection::FailedPrecondition(format!(
             "{SUPERSEDED_ROOTS_MAX} unfinished CA rotations have already been superseded: wait for the current one to complete \
              (`rswarm ca` lists the nodes that it is waiting for)"
         )));
@@ -210,22 +210,22 @@ pub(crate) fn rotate(
 }
 
 /// Completes a rotation without waiting for offline nodes.
-pub(crate) fn give_up(state: &State) -> Result<(Vec<Change>, Answer), Refused> {
-    let cluster = state.cluster().ok_or_else(crate::refused::no_cluster)?;
+pub(crate) fn give_up(state: &State) -> Result<(Vec<Change>, Answer), Rejection> {
+    let cluster = state.cluster().ok_or_else(crate::rejection::no_cluster)?;
     let Some(rotation) = cluster.rotation.as_deref() else {
-        return Err(Refused::FailedPrecondition(
+        return Err(Rejection::FailedPrecondition(
             "no CA rotation is in progress; start one with `rswarm ca --rotate`".into(),
         ));
     };
     if let Some(node) = awaited(state, rotation).find(|node| is_online(node)) {
         let what = if rotation.signs { "has no certificate from" } else { "does not trust" };
-        return Err(Refused::FailedPrecondition(format!(
+        return Err(Rejection::FailedPrecondition(format!(
             "node {} is online but {what} the new root CA yet: try again shortly, and check its log if this persists",
             node.hostname
         )));
     }
     if !rotation.signs {
-        return Err(Refused::FailedPrecondition(
+        return Err(Rejection::FailedPrecondition(
             "the nodes have not received certificates from the new root CA yet: try again shortly".into(),
         ));
     }
@@ -233,12 +233,12 @@ pub(crate) fn give_up(state: &State) -> Result<(Vec<Change>, Answer), Refused> {
 }
 
 /// Checks that a joining machine understands root rotations, if one is in progress.
-pub(crate) fn check(state: &State, hostname: &str, description: &Description) -> Result<(), Refused> {
+pub(crate) fn check(state: &State, hostname: &str, description: &Description) -> Result<(), Rejection> {
     let rotates = state.cluster().is_some_and(|cluster| cluster.rotation.is_some());
     if !rotates || level::of(description) >= level::ROTATION {
         return Ok(());
     }
-    Err(Refused::FailedPrecondition(format!(
+    Err(Rejection::FailedPrecondition(format!(
         "a CA rotation is in progress, and the rswarm version on {hostname} does not support it: wait for it to \
          complete (run `rswarm ca` on a manager to see its progress), or install the managers' version"
     )))

@@ -10,7 +10,7 @@ mod pace;
 mod service;
 mod task;
 
-pub use events::{Event, Events, EventPosition};
+pub use events::{Event, EventPosition, Events};
 pub use history::{UsageSeries, history};
 pub use known::TaskCache;
 pub use node::Node;
@@ -200,9 +200,18 @@ impl Snapshot {
     }
 
     /// Refreshes the snapshot. On failure, it keeps the old data, which is better than none, and records the error.
-    pub async fn refresh(&mut self, client: &mut Client, ages: &Ages, events: &Events, cache: &mut TaskCache) {
+    pub async fn refresh(
+        &mut self,
+        client: &mut Client,
+        ages: &Ages,
+        events: &Events,
+        cache: &mut TaskCache,
+    ) {
         let mut changed = events.take_changed();
-        let unsettled = self.tasks.values().filter(|task| !matches!(task.mood, DisplayStatus::Good | DisplayStatus::Ended));
+        let unsettled = self
+            .tasks
+            .values()
+            .filter(|task| !matches!(task.mood, DisplayStatus::Good | DisplayStatus::Ended));
         unsettled.for_each(|task| changed.add(&task.service));
         match Responses::fetch(client, ages, cache, changed).await.and_then(Self::new) {
             Ok(snapshot) => *self = snapshot,

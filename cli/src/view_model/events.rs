@@ -169,7 +169,10 @@ mod tests {
             ChangedServices { services: ["db".into(), "web".into()].into(), affects_all: false }
         );
         events.lock().add(vec![of("node")]);
-        assert_eq!(events.take_changed(), ChangedServices { affects_all: true, ..ChangedServices::default() });
+        assert_eq!(
+            events.take_changed(),
+            ChangedServices { affects_all: true, ..ChangedServices::default() }
+        );
     }
 
     #[test]

@@ -59,7 +59,9 @@ impl Node {
 fn mood(node: &model::Node) -> DisplayStatus {
     match (node.status, node.availability) {
         (NodeStatus::Ready, Availability::Active) => DisplayStatus::Good,
-        (NodeStatus::Ready, Availability::Pause | Availability::Drain) | (NodeStatus::Left, _) => DisplayStatus::Ended,
+        (NodeStatus::Ready, Availability::Pause | Availability::Drain) | (NodeStatus::Left, _) => {
+            DisplayStatus::Ended
+        }
         (NodeStatus::Unknown | NodeStatus::Suspect, _) => DisplayStatus::Waiting,
         (NodeStatus::Down, _) => DisplayStatus::Bad,
     }

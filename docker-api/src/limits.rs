@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn a_greedy_container_leaves_places_for_others() {
-        let (greedy, other, machine) = (SocketLimits::of_container(), SocketLimits::of_container(), SocketLimits::of_machine());
+        let (greedy, other, machine) =
+            (SocketLimits::of_container(), SocketLimits::of_container(), SocketLimits::of_machine());
         let kinds: [fn(&SocketLimits) -> Limiter; 3] =
             [|share| share.streams.clone(), |share| share.copies.clone(), |share| share.large_bodies.clone()];
         for kind in kinds {

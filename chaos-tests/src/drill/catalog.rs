@@ -4,8 +4,8 @@ use anyhow::{Context, Result};
 
 use super::phases::Scene;
 use super::{
-    Drill, DEFAULT_LOAD, clocks, containers, disks, http_updates, joins, machines, operations, overlap, roots,
-    stalls, updates, volumes,
+    DEFAULT_LOAD, Drill, clocks, containers, disks, http_updates, joins, machines, operations, overlap,
+    roots, stalls, updates, volumes,
 };
 
 /// Most drills run on three managers and two workers, with the usual load.

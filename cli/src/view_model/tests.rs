@@ -83,7 +83,11 @@ fn tasks_on_a_lost_node_are_not_called_running() {
     let mut answers = answers(&[running(1, 1, 2)]);
     answers.tasks.lost_nodes = vec![samples::node("n2", 2).id.to_string()];
     let tasks = picture(answers).tasks;
-    assert!(tasks.values().all(|task| task.mood == DisplayStatus::Bad && task.words == "its node is unresponsive"));
+    assert!(
+        tasks
+            .values()
+            .all(|task| task.mood == DisplayStatus::Bad && task.words == "its node is unresponsive")
+    );
 }
 
 #[test]

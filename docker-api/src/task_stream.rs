@@ -1,6 +1,6 @@
 //! Streams into a container: connects a client to the standard streams of a process, or to the container's files.
 
-use crate::shares::Permit;
+use crate::limits::Permit;
 use crate::{Api, Call, Client, Failure, Reply, pb, streams};
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
@@ -24,7 +24,7 @@ const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const CHUNK: usize = 32 * 1024;
 
 /// An open stream to a process, or to the files of a container.
-pub(crate) struct Door {
+pub(crate) struct TaskStream {
     input: mpsc::Sender<pb::EnterInput>,
     output: Streaming<pb::EnterOutput>,
     /// Flow-control credit: the total number of input bytes that the process accepts.
@@ -39,7 +39,7 @@ pub(crate) fn input(what: Input) -> pb::EnterInput {
     pb::EnterInput { what: Some(what) }
 }
 
-impl Door {
+impl TaskStream {
     /// Opens a stream to a task. `tty` says whether the process has a terminal, unless the task reports otherwise.
     pub(crate) async fn open(
         api: &Api,
@@ -102,8 +102,7 @@ impl Door {
         if !call.headers.contains_key(UPGRADE) {
             return Ok(self.stream_output(kind, ended));
         }
-        let upgrade =
-            call.upgrade().ok_or_else(|| Failure::invalid("this connection cannot be upgraded"))?;
+        let upgrade = call.upgrade().ok_or_else(|| Failure::invalid("this connection cannot be upgraded"))?;
         tokio::spawn(async move {
             match upgrade.await {
                 Ok(connection) => self.relay(TokioIo::new(connection), ended).await,
@@ -145,7 +144,7 @@ impl Door {
         let (mut reader, mut writer) = tokio::io::split(connection);
         let code = match self.failed.take() {
             Some(failed) => {
-                let message = streams::piece(self.tty, true, format!("{}\r\n", failed.words).as_bytes());
+                let message = streams::chunk(self.tty, true, format!("{}\r\n", failed.words).as_bytes());
                 let _ = writer.write_all(&message).await;
                 Some(failed.code)
             }
@@ -190,8 +189,8 @@ impl Door {
                 }
             };
             let chunk = match message.ok()??.what? {
-                Output::Stdout(bytes) => streams::piece(self.tty, false, &bytes),
-                Output::Stderr(bytes) => streams::piece(self.tty, true, &bytes),
+                Output::Stdout(bytes) => streams::chunk(self.tty, false, &bytes),
+                Output::Stderr(bytes) => streams::chunk(self.tty, true, &bytes),
                 Output::Room(bytes) => {
                     self.credit = bytes;
                     continue;
@@ -199,7 +198,7 @@ impl Door {
                 Output::ExitCode(code) => return Some(code),
                 Output::Failed(failed) => {
                     let words = format!("{}\r\n", failed.words);
-                    let _ = writer.write_all(&streams::piece(self.tty, true, words.as_bytes())).await;
+                    let _ = writer.write_all(&streams::chunk(self.tty, true, words.as_bytes())).await;
                     return Some(failed.code);
                 }
                 Output::Opened(_) | Output::End(_) | Output::Streams(_) => continue,

@@ -17,9 +17,9 @@ const LARGE_SCALE_DIVISOR: usize = 8;
 /// The number of slots that each service may open or close in this pass. Services that are not listed are
 /// only limited by [`SLOTS_PER_PASS_MAX`].
 #[derive(Debug, Default)]
-pub(crate) struct TurnBudget(BTreeMap<ServiceId, usize>);
+pub(crate) struct PassBudget(BTreeMap<ServiceId, usize>);
 
-impl TurnBudget {
+impl PassBudget {
     /// Distributes `slots` slots. The service that needs the fewest comes first; ties go to the older one.
     pub(crate) fn of(builder: &mut PlanBuilder, services: &[Arc<Service>], slots: usize) -> Self {
         let lacking = services.iter().filter_map(|service| {

@@ -2,7 +2,7 @@
 
 /// Why a request was rejected, with a message for the user.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum Rejection {
     /// The request names an object that does not exist.
     #[error("{0}")]
     NotFound(String),
@@ -23,7 +23,7 @@ pub enum Refused {
     Denied(String),
 }
 
-impl Refused {
+impl Rejection {
     /// Prefixes the message with the object that it is about, for requests that affect several.
     pub(crate) fn about(self, object: &str) -> Self {
         let add = |text: String| format!("{object}: {text}");
@@ -39,8 +39,8 @@ impl Refused {
 }
 
 /// The error on a machine that is not part of a cluster.
-pub(crate) fn no_cluster() -> Refused {
-    Refused::FailedPrecondition(
+pub(crate) fn no_cluster() -> Rejection {
+    Rejection::FailedPrecondition(
         "this machine is not part of a cluster; run `rswarm init` or `rswarm join`".into(),
     )
 }

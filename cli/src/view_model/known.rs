@@ -43,15 +43,21 @@ pub struct TaskCache {
 
 impl TaskCache {
     /// All tasks as they are now.
-    pub(super) async fn refresh(&mut self, client: &mut Client, changed: ChangedServices) -> Result<pb::ListTasksResponse> {
+    pub(super) async fn refresh(
+        &mut self,
+        client: &mut Client,
+        changed: ChangedServices,
+    ) -> Result<pb::ListTasksResponse> {
         let brief = pb::ListTasksRequest { brief: true, ..Default::default() };
         let now = Instant::now();
         if self.can_refresh_partially(&changed, now) {
             if changed.services.is_empty() {
                 return Ok(self.list.clone());
             }
-            let request =
-                pb::ListTasksRequest { services: changed.services.iter().cloned().collect(), ..brief.clone() };
+            let request = pb::ListTasksRequest {
+                services: changed.services.iter().cloned().collect(),
+                ..brief.clone()
+            };
             // The request fails if a service has been removed.
             if let Ok(part) = client.tasks(request).await {
                 self.replace(&changed.services, part);
@@ -91,7 +97,8 @@ mod tests {
 
     #[test]
     fn the_tasks_of_services_with_news_are_replaced_and_the_others_stay() {
-        let mut cache = TaskCache { list: list([("web", "1"), ("db", "2"), ("job", "3")]), full_fetch_at: None };
+        let mut cache =
+            TaskCache { list: list([("web", "1"), ("db", "2"), ("job", "3")]), full_fetch_at: None };
         cache.replace(&["web".into(), "job".into()].into(), list([("web", "4"), ("web", "5")]));
         assert_eq!(cache.list, list([("db", "2"), ("web", "4"), ("web", "5")]));
     }

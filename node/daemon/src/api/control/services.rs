@@ -1,0 +1,212 @@
+//! Handles requests about services and their tasks.
+
+use super::super::hidden;
+use super::super::image_digests::ResolvedImages;
+use super::{Control, by, is_repeated, refused, request_id, spec, updated, version};
+use crate::rpc::Reply;
+use crate::rpc::container_access::is_viewer;
+use rswarm_control::admission::{
+    Answer, Rejection, Request as AdmissionRequest, TaskSelection, find_service,
+};
+use rswarm_control::model::{Service, Task};
+use rswarm_control::{NodeId, ServiceId, convergence, service_warnings, volumes};
+use rswarm_proto::convert::{brief_service, brief_tasks};
+use rswarm_proto::v1 as pb;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::{Request, Response, Status};
+
+impl Control {
+    pub(super) async fn handle_create_service(
+        &self,
+        request: Request<pb::CreateServiceRequest>,
+    ) -> Reply<pb::CreateServiceResponse> {
+        let (request_id, origin_node) = (request_id(&request)?, self.origin_node(&request));
+        let request = request.into_inner();
+        let mut spec = spec(request.spec)?;
+        let repeated = request_id.is_some() && is_repeated(&*self.fresh().await?, request_id);
+        let ResolvedImages { images, mut warnings } = match repeated {
+            true => ResolvedImages::default(),
+            false => self.pin(&origin_node, &mut spec, None).await?,
+        };
+        if !repeated {
+            warnings.extend(volumes::missed(&self.cluster()?.state(), &spec, None));
+        }
+        let operation = AdmissionRequest::CreateService { spec, networks: request.networks };
+        let (answer, state, commit) = self.commit(request_id, by(request.author, operation)).await?;
+        let Answer::Service(id) = answer else { return Err(Status::internal("no service was created")) };
+        let version = state.service(id).map_or(0, |service| commit.version(service));
+        let warnings = [warnings, service_warnings(&state, id)].concat();
+        Ok(Response::new(pb::CreateServiceResponse { id: id.to_string(), warnings, version, images }))
+    }
+
+    pub(super) async fn handle_update_service(
+        &self,
+        request: Request<pb::UpdateServiceRequest>,
+    ) -> Reply<pb::UpdateServiceResponse> {
+        let (request_id, origin_node) = (request_id(&request)?, self.origin_node(&request));
+        let request = request.into_inner();
+        let state = self.fresh().await?;
+        let repeated = is_repeated(&state, request_id);
+        let before = find_service(&state, &request.service).map_err(refused)?;
+        let mut spec = spec(request.spec)?;
+        let ResolvedImages { images, mut warnings } = match repeated {
+            true => ResolvedImages::default(),
+            false => self.pin(&origin_node, &mut spec, Some(&before.spec)).await?,
+        };
+        warnings.extend(volumes::missed(&state, &spec, Some(&before.spec)));
+        let operation = AdmissionRequest::UpdateService {
+            service: before.id.to_string(),
+            version: version(request.version),
+            spec,
+            networks: request.networks,
+        };
+        let (_, state, commit) = self
+            .commit(request_id, by(request.author, operation.abandoning_data(request.abandon_data)))
+            .await?;
+        let warnings = [warnings, service_warnings(&state, before.id)].concat();
+        let updated = updated((&state, commit), &before, repeated, warnings);
+        Ok(Response::new(pb::UpdateServiceResponse { images, ..updated }))
+    }
+
+    pub(super) async fn handle_rollback_service(
+        &self,
+        request: Request<pb::RollbackServiceRequest>,
+    ) -> Reply<pb::UpdateServiceResponse> {
+        let request_id = request_id(&request)?;
+        let pb::RollbackServiceRequest { service, to, author, abandon_data } = request.into_inner();
+        let state = self.fresh().await?;
+        let repeated = is_repeated(&state, request_id);
+        let before = find_service(&state, &service).map_err(refused)?;
+        let operation = AdmissionRequest::RollbackService { service: before.id.to_string(), to: version(to) };
+        let (_, state, commit) =
+            self.commit(request_id, by(author, operation.abandoning_data(abandon_data))).await?;
+        Ok(Response::new(updated((&state, commit), &before, repeated, service_warnings(&state, before.id))))
+    }
+
+    pub(super) async fn handle_pause_update(
+        &self,
+        request: Request<pb::PauseUpdateRequest>,
+    ) -> Reply<pb::UpdateServiceResponse> {
+        let request_id = request_id(&request)?;
+        let pb::PauseUpdateRequest { service, pause } = request.into_inner();
+        let state = self.fresh().await?;
+        let repeated = is_repeated(&state, request_id);
+        let before = find_service(&state, &service).map_err(refused)?;
+        let operation = AdmissionRequest::PauseUpdate { service: before.id.to_string(), pause };
+        let (_, state, commit) = self.commit(request_id, operation).await?;
+        Ok(Response::new(updated((&state, commit), &before, repeated, Vec::new())))
+    }
+
+    pub(super) async fn handle_rebalance(
+        &self,
+        request: Request<pb::RebalanceRequest>,
+    ) -> Reply<pb::RebalanceResponse> {
+        let request_id = request_id(&request)?;
+        let pb::RebalanceRequest { services, author } = request.into_inner();
+        let before = self.fresh().await?;
+        let named: Result<Vec<_>, _> = services.iter().map(|name| find_service(&before, name)).collect();
+        let named: Vec<_> = named.map_err(refused)?.iter().map(|service| service.id).collect();
+        let operation = by(author, AdmissionRequest::Rebalance { services });
+        let (_, state, commit) = self.commit(request_id, operation).await?;
+        let requested = |service: &&Arc<Service>| named.is_empty() || named.contains(&service.id);
+        let begun = state.services().filter(requested).filter(|service| service.rebalance.is_some());
+        let begun = begun.map(|service| pb::rebalance_response::Begun {
+            name: service.spec.name.clone(),
+            service: Some(updated((&state, commit), service, true, Vec::new())),
+        });
+        Ok(Response::new(pb::RebalanceResponse { services: begun.collect() }))
+    }
+
+    pub(super) async fn handle_remove_service(
+        &self,
+        request: Request<pb::RemoveServiceRequest>,
+    ) -> Reply<pb::RemoveServiceResponse> {
+        let request_id = request_id(&request)?;
+        let pb::RemoveServiceRequest { service, stop_grace_ns } = request.into_inner();
+        let state = self.fresh().await?;
+        if is_repeated(&state, request_id) {
+            return Ok(Response::new(pb::RemoveServiceResponse { id: service.clone(), name: service }));
+        }
+        let (id, name) = match find_service(&state, &service) {
+            Ok(found) => (found.id.to_string(), found.spec.name.clone()),
+            // A service that was already removed may still have tasks.
+            Err(Rejection::NotFound(_)) if stop_grace_ns.is_some() => (service.clone(), service),
+            Err(error) => return Err(refused(error)),
+        };
+        let operation = match stop_grace_ns.map(Duration::from_nanos) {
+            None => AdmissionRequest::RemoveService { service: id },
+            Some(stop_grace) => AdmissionRequest::RemoveServiceWithin { service: id, stop_grace },
+        };
+        let (answer, _) = self.admit(request_id, operation).await?;
+        let Answer::Service(id) = answer else { return Err(Status::internal("no service was removed")) };
+        Ok(Response::new(pb::RemoveServiceResponse { id: id.to_string(), name }))
+    }
+
+    pub(super) async fn handle_list_services(
+        &self,
+        request: Request<pb::ListServicesRequest>,
+    ) -> Reply<pb::ListServicesResponse> {
+        let (view_state, is_viewer) = (self.read_state(&request).await?, is_viewer(&request));
+        let state = &view_state.state;
+        let pb::ListServicesRequest { services: named, previous_max, without_tasks } = request.into_inner();
+        let previous_max = previous_max.map_or(usize::MAX, |max| max as usize);
+        let services: Vec<Arc<Service>> = if named.is_empty() {
+            state.services().cloned().collect()
+        } else {
+            named.iter().map(|name| find_service(state, name)).collect::<Result<_, _>>().map_err(refused)?
+        };
+        let mut answer = pb::ListServicesResponse {
+            statuses: services
+                .iter()
+                .map(|service| convergence::task_counts(state, service).into())
+                .collect(),
+            services: services
+                .iter()
+                .map(|service| brief_service(service, previous_max, without_tasks))
+                .collect(),
+        };
+        if is_viewer {
+            hidden::services(&mut answer.services);
+        }
+        view_state.answer(answer)
+    }
+
+    pub(super) async fn handle_list_tasks(
+        &self,
+        request: Request<pb::ListTasksRequest>,
+    ) -> Reply<pb::ListTasksResponse> {
+        let (view_state, is_viewer) = (self.read_state(&request).await?, is_viewer(&request));
+        let state = &view_state.state;
+        let pb::ListTasksRequest { services, nodes, tasks, brief } = request.into_inner();
+        let requested = TaskSelection::find(state, &services, &nodes, &tasks).map_err(refused)?;
+        let tasks: Vec<&Task> = requested.of(state).map(|task| &**task).collect();
+        // Even thousands of tasks share only a few services and nodes.
+        let services_of: BTreeMap<ServiceId, &String> =
+            tasks.iter().map(|task| (task.service, &task.service_name)).collect();
+        let nodes_of: BTreeSet<NodeId> = tasks.iter().filter_map(|task| task.node).collect();
+        let held = requested.services.iter().filter_map(|id| {
+            let service = state.service(*id)?;
+            Some(format!("{} {}", service.spec.name, convergence::held(state, service)?))
+        });
+        let mut answer = pb::ListTasksResponse {
+            held: held.collect(),
+            service_names: services_of.iter().map(|(id, name)| (id.to_string(), (*name).clone())).collect(),
+            node_names: nodes_of
+                .iter()
+                .filter_map(|id| state.node(*id))
+                .map(|node| (node.id.to_string(), node.hostname.clone()))
+                .collect(),
+            lost_nodes: state.nodes().filter(|n| n.status.is_lost()).map(|n| n.id.to_string()).collect(),
+            tasks: match brief {
+                true => brief_tasks(tasks),
+                false => tasks.into_iter().map(Into::into).collect(),
+            },
+        };
+        if is_viewer {
+            hidden::tasks(&mut answer.tasks);
+        }
+        view_state.answer(answer)
+    }
+}

@@ -1,0 +1,520 @@
+//! Creates, joins and leaves a cluster.
+
+use super::{CATCH_UP_TIMEOUT, Local, READY_TIMEOUT};
+use crate::address;
+use crate::agent;
+use crate::clock;
+use crate::failpoint;
+use crate::gateway;
+use crate::host::HostServices;
+use crate::identity::token::JoinToken;
+use crate::identity::{Identity, ManagerAddr, ca, token};
+use crate::manager::{self, Manager};
+use crate::member::{self, BootstrapManager, Member};
+use crate::membership::Membership;
+use crate::rpc::dial::{self, Purpose};
+use crate::rpc::listen;
+use crate::{config, doctor};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use rswarm_containers::wall_clock;
+use rswarm_control::ids::RaftId;
+use rswarm_control::model::{Availability, JoinTokens, Role, Secret, Settings};
+use rswarm_control::state::{Change, State};
+use rswarm_control::{address_pools, admission};
+use rswarm_netoverlay::peer::Underlay;
+use rswarm_proto::headers::{REQUEST_ID, request_id};
+use rswarm_proto::secret::random;
+use rswarm_proto::v1 as pb;
+use rswarm_raft::ClusterEpoch;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+use tonic::{Code, Request};
+
+/// The complete join tokens for workers and managers of a cluster with this root certificate.
+pub(in crate::api) fn root_tokens(ca_pem: &str, tokens: &JoinTokens) -> Result<(String, String)> {
+    let root = ca::der(ca_pem)?;
+    let whole = |secret: &Secret| JoinToken::new(&root, &secret.0).to_string();
+    Ok((whole(&tokens.worker), whole(&tokens.manager)))
+}
+
+/// Removes the files of a membership that could not be completed. A failure here is only logged: the caller
+/// reports the original error, and the next attempt removes the rest.
+pub(in crate::api) fn forget(state_dir: &Path) {
+    if let Err(error) = remove_membership_files(state_dir) {
+        tracing::warn!(error = format!("{error:#}"), "cannot clean up");
+    }
+}
+
+/// Removes all files of a membership.
+pub(super) fn remove_membership_files(state_dir: &Path) -> Result<()> {
+    Identity::remove(state_dir)?;
+    rswarm_raft::wipe(&manager::raft_dir(state_dir)).context("cannot remove the Raft log")?;
+    for left in ["raft.seat", "agent"] {
+        let path = state_dir.join(left);
+        let removed =
+            if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
+        match removed {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                return Err(error).with_context(|| format!("cannot remove {}", path.display()));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// The addresses at which the first manager of a cluster listens, and at which other nodes reach it.
+pub(in crate::api) fn addresses(
+    host_services: &HostServices,
+    listen: &str,
+    advertise: &str,
+) -> Result<(SocketAddr, SocketAddr)> {
+    let listen = listen_addr(listen, host_services.config.listen_addr)?;
+    if advertise.is_empty() && !listen.ip().is_unspecified() {
+        return Ok((listen, listen));
+    }
+    let advertise = config::advertise_addr(advertise, listen.port())?;
+    address::check_family(listen, advertise)?;
+    Ok((listen, advertise))
+}
+
+pub(super) fn listen_addr(value: &str, default: SocketAddr) -> Result<SocketAddr> {
+    if value.is_empty() {
+        return Ok(default);
+    }
+    if let Ok(addr) = value.parse() {
+        return Ok(addr);
+    }
+    if let Ok(ip) = value.parse() {
+        return Ok(SocketAddr::new(ip, default.port()));
+    }
+    config::advertise_addr(value, default.port()).context("cannot choose the address to listen on")
+}
+
+pub(in crate::api) fn availability(value: pb::Availability) -> Result<Availability> {
+    match value {
+        pb::Availability::Unspecified => Ok(Availability::Active),
+        other => Ok(Availability::try_from(other)?),
+    }
+}
+
+/// Commits the first changes of a new cluster.
+pub(super) async fn found(manager: &Manager, changes: Vec<Change>) -> Result<()> {
+    let committed = tokio::time::timeout(READY_TIMEOUT, async {
+        loop {
+            let now = clock::now();
+            match manager.cluster().commit(changes.clone(), now).await {
+                Ok(Some(_)) => return Ok(()),
+                Ok(None) => bail!("the new cluster's Raft log is not empty"),
+                // The first term has not begun yet.
+                Err(manager::cluster::WriteError::Propose(_)) => {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    });
+    committed
+        .await
+        .map_err(|_| anyhow!("the new cluster did not start within {} s", READY_TIMEOUT.as_secs()))?
+}
+
+/// Requests a certificate from each manager in turn. A rejection is final; an unreachable manager is skipped.
+pub async fn request_join(
+    addrs: &[String],
+    token: &JoinToken,
+    node_request: pb::IssueCertificateRequest,
+) -> Result<pb::IssueCertificateResponse> {
+    let mut unreachable = Vec::new();
+    // The same ID for all managers: one that did not respond may still have admitted this machine.
+    let id = request_id(random());
+    for addr in addrs {
+        let addr = match agent::manager_addr(addr) {
+            Ok(addr) => addr.to_string(),
+            Err(_) if addr.contains(':') => addr.clone(),
+            Err(_) => format!("{addr}:{}", config::PORT),
+        };
+        let channel = match dial::joining(&addr, &token.digest).await {
+            Ok(channel) => channel,
+            Err(error) => {
+                unreachable.push(format!("{error:#}"));
+                continue;
+            }
+        };
+        let mut node_request = Request::new(node_request.clone());
+        node_request.metadata_mut().insert(REQUEST_ID, id.clone());
+        let response = pb::join_client::JoinClient::new(channel).issue_certificate(node_request).await;
+        match response {
+            Ok(issued) => return Ok(issued.into_inner()),
+            Err(status) if status.code() == Code::Unavailable => {
+                unreachable.push(format!("{addr}: {}", status.message()));
+            }
+            Err(status) => bail!("{addr} rejected the join request: {}", status.message()),
+        }
+    }
+    bail!(
+        "{}\nhelp: check the address, and that firewalls allow TCP and UDP on its port; `rswarm doctor` on the manager \
+         checks its firewall",
+        unreachable.join("; ")
+    )
+}
+
+/// Waits until this node has a session with the leader.
+pub(in crate::api) async fn session(member: &Member) -> Result<()> {
+    let mut contact = member.agent().contact();
+    let seen = tokio::time::timeout(READY_TIMEOUT, contact.wait_for(Option::is_some)).await;
+    match seen {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(_)) => bail!("the agent has stopped"),
+        Err(_) => match member.agent().rejection() {
+            Some(reason) => bail!("{reason}"),
+            None => bail!("no response within {} s", READY_TIMEOUT.as_secs()),
+        },
+    }
+}
+
+/// Waits until this manager is a Raft voter.
+pub(super) async fn wait_until_voter(member: &Member) -> Result<()> {
+    let manager = member.manager().context("this node is no longer a manager")?;
+    let mut status = manager.cluster().log().watch();
+    let votes = tokio::time::timeout(
+        READY_TIMEOUT,
+        status.wait_for(|status| status.voters.iter().any(|voter| voter.id == status.id)),
+    );
+    match votes.await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(_)) => bail!("this manager has stopped"),
+        Err(_) => bail!(
+            "joined, but this manager has not caught up with the others within {} s; it continues in the background",
+            READY_TIMEOUT.as_secs()
+        ),
+    }
+}
+
+pub(super) fn manager_leave_error(manager: &Manager, member: &Member) -> String {
+    let state = manager.cluster().state();
+    let managers = state.nodes().filter(|node| node.role == Role::Manager).count();
+    let rest = managers.saturating_sub(1);
+    if rest == 0 {
+        return "this node is the cluster's only manager: leaving destroys the cluster and all its services; \
+                use --force to leave anyway"
+            .into();
+    }
+    format!(
+        "this node is one of {managers} managers: demote it first (`rswarm node demote {}`), or leave with \
+         --force, after which {rest} remain and {} of them must be online",
+        member.node,
+        rest / 2 + 1
+    )
+}
+
+/// Waits for the leader's address, which a worker may not know yet after an election.
+pub(super) async fn wait_for_leader(member: &Member) -> Result<ManagerAddr> {
+    const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+    let found = async {
+        loop {
+            if let Some(leader) = member.agent().leader() {
+                return leader;
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(LEADER_TIMEOUT, found).await.context("no leader is known")
+}
+
+/// Notifies the leader that this node is leaving.
+pub(super) async fn goodbye(
+    member: &Member,
+    pb::LeaveRequest { force, keep_volumes }: pb::LeaveRequest,
+) -> Result<Vec<String>> {
+    use crate::rpc::forward::FindLeader;
+    let request = pb::LeaveClusterRequest { node: member.node.to_string(), force, keep_volumes };
+    if let Some(manager) = member.manager() {
+        let managers = manager.cluster().state().nodes().filter(|node| node.role == Role::Manager).count();
+        if managers <= 1 {
+            return Ok(Vec::new());
+        }
+        if manager.leadership().is_some() {
+            manager.cluster().log().transfer(None).await.context("cannot transfer leadership")?;
+        }
+        let crate::rpc::forward::Leader::Other { channel, .. } = member.leader().await? else {
+            bail!("leadership was not transferred");
+        };
+        return Ok(pb::control_client::ControlClient::new(channel)
+            .leave(request)
+            .await?
+            .into_inner()
+            .warnings);
+    }
+    let leader = wait_for_leader(member).await?;
+    let channel = member.dialer().channel(&leader.node, &leader.addr, Purpose::Calls)?;
+    let request = pb::GoodbyeRequest { protects_volumes: !force, abandons_volumes: force && !keep_volumes };
+    Ok(pb::dispatcher_client::DispatcherClient::new(channel).goodbye(request).await?.into_inner().warnings)
+}
+
+impl Local {
+    pub(super) async fn init_cluster(&self, request: pb::InitRequest) -> Result<pb::InitResponse> {
+        let _changing = self.daemon.changing.lock().await;
+        self.inactive()?;
+        let host_services = self.daemon.host_services.clone();
+        let state_dir = host_services.config.state_dir.clone();
+        let (listen_addr, advertise) =
+            addresses(&host_services, &request.listen_addr, &request.advertise_addr)?;
+        let availability = availability(request.availability())?;
+        let defaults = Settings { address_pools: address_pools::default_pools(), ..Settings::default() };
+        let settings = super::super::pools::apply(defaults, request.address_pools.as_ref())?;
+        let listener = listen::bind(listen_addr).await?;
+        let mut warnings =
+            doctor::preflight(&host_services, listen_addr, &request.egress_target, &[]).await?;
+        if request.address_pools.as_ref().is_some_and(|chosen| !chosen.pools.is_empty()) {
+            warnings.retain(|check| check.name != doctor::routes::NAME);
+        }
+
+        let now = wall_clock::now();
+        let seed = u64::from_le_bytes(random());
+        let (cluster, node) = admission::first_ids(seed);
+        let node = node.to_string();
+        let root = ca::Root::generate(&cluster.to_string(), now)?;
+        let tokens =
+            JoinTokens { worker: Secret(token::secret(random())), manager: Secret(token::secret(random())) };
+        let plan = admission::Init {
+            name: if request.name.is_empty() { "default".into() } else { request.name },
+            id_seed: seed,
+            ca_cert_pem: root.cert_pem.clone(),
+            ca_key_pem: Secret(root.key_pem.clone()),
+            tokens: tokens.clone(),
+            settings,
+            hostname: crate::machine::hostname(),
+            addr: advertise.to_string(),
+            availability,
+            description: crate::machine::describe(&host_services, Underlay::of(advertise.ip()).await).await,
+        };
+        let (changes, _) = admission::init(&State::default(), &plan, clock::now())?;
+
+        let (key_pem, csr) = ca::request()?;
+        let lifetime = Settings::default().cert_expiry;
+        let cert_pem = root.sign(&csr, &node, &cluster.to_string(), now, lifetime)?;
+        let member_id = RaftId::FIRST.0;
+        let identity = Identity {
+            format: Identity::FORMAT,
+            node: node.clone(),
+            cluster: cluster.to_string(),
+            cert_pem,
+            key_pem,
+            ca_pem: root.cert_pem.clone(),
+            also_trusted: Vec::new(),
+            cross_pem: None,
+            advertise_addr: advertise.to_string(),
+            advertises_own: address::is_local(&advertise.to_string()),
+            listen_addr: listen_addr.to_string(),
+            raft_id: Some(member_id),
+            managers: vec![ManagerAddr {
+                node: node.clone(),
+                addr: advertise.to_string(),
+                raft_id: member_id,
+            }],
+            incarnation: ClusterEpoch::FIRST.0,
+            superseded: None,
+        };
+
+        // Without an identity, any files here are left from an `init` that was not completed.
+        manager::log_identity::give_up(&state_dir).context("cannot remove a partially created cluster")?;
+        manager::log_identity::claim(&state_dir, member_id)?;
+        failpoint::reach("init.claimed");
+        let connections = member::connections(&identity)?;
+        let me =
+            rswarm_raft::Member { id: rswarm_raft::RaftId(member_id), addr: advertise.to_string(), node };
+        let incarnation = ClusterEpoch::FIRST;
+        let patient = host_services.config.patient;
+        let location = manager::LogLocation {
+            state_dir: state_dir.clone(),
+            seat: member_id,
+            cluster,
+            incarnation,
+            patient,
+        };
+        let started = Manager::start(location, connections.1.clone(), Some(me)).await;
+        let manager = started.inspect_err(|_| forget(&state_dir))?;
+        let bootstrap = found(&manager, changes).await;
+        if let Err(error) = bootstrap {
+            manager.stop().await;
+            forget(&state_dir);
+            return Err(error);
+        }
+        failpoint::reach("init.founded");
+        let (worker_token, manager_token) = root_tokens(&root.cert_pem, &tokens)?;
+        let begun = match identity.save(&state_dir) {
+            Ok(()) => {
+                failpoint::reach("init.saved");
+                let bootstrap = BootstrapManager { manager, connections };
+                self.daemon.start_member(identity, listener, Some(bootstrap)).await
+            }
+            Err(error) => {
+                manager.stop().await;
+                Err(error)
+            }
+        };
+        let member = begun.inspect_err(|_| forget(&state_dir))?;
+        let response = pb::InitResponse {
+            node_id: member.node.to_string(),
+            cluster_id: cluster.to_string(),
+            worker_token,
+            manager_token,
+            addr: advertise.to_string(),
+            incarnation: ClusterEpoch::FIRST.0,
+            warnings,
+        };
+        self.daemon.set_membership(Membership::Active(member.clone()));
+        session(&member)
+            .await
+            .context("the cluster was created, but this node has not connected to its own manager yet")?;
+        Ok(response)
+    }
+
+    pub(super) async fn join_cluster(&self, request: pb::JoinRequest) -> Result<pb::JoinResponse> {
+        let _changing = self.daemon.changing.lock().await;
+        self.inactive()?;
+        let token: JoinToken = request.token.parse()?;
+        let host_services = self.daemon.host_services.clone();
+        let state_dir = host_services.config.state_dir.clone();
+        let listen_addr = listen_addr(&request.listen_addr, host_services.config.listen_addr)?;
+        let advertise = if request.advertise_addr.is_empty() {
+            // The listen address if it is a specific one; otherwise the manager uses the address that this
+            // node calls from.
+            listen_addr
+        } else {
+            config::advertise_addr(&request.advertise_addr, listen_addr.port())?
+        };
+        let availability = availability(request.availability())?;
+        ensure!(!request.addrs.is_empty(), "specify the address of a manager, for example 192.0.2.1:2377");
+        address::check_family(listen_addr, advertise)?;
+        let listener = listen::bind(listen_addr).await?;
+        let managers: Vec<_> =
+            request.addrs.iter().filter_map(|addr| agent::manager_addr(addr).ok()).collect();
+        let mut warnings =
+            doctor::preflight(&host_services, listen_addr, &request.egress_target, &managers).await?;
+        // The cluster has chosen its address pools already.
+        warnings.retain(|check| check.name != doctor::routes::NAME);
+        let (key_pem, csr_pem) = ca::request()?;
+        let node_request = pb::IssueCertificateRequest {
+            csr_pem,
+            secret: token.secret.clone(),
+            hostname: crate::machine::hostname(),
+            addr: advertise.to_string(),
+            availability: pb::Availability::from(availability).into(),
+            description: Some(
+                (&crate::machine::describe(&host_services, Underlay::of(advertise.ip()).await).await).into(),
+            ),
+        };
+        let mut issued = request_join(&request.addrs, &token, node_request).await?;
+        failpoint::reach("join.issued");
+        ensure!(
+            token::digest(&ca::der(&issued.ca_pem)?) == token.digest,
+            "{}",
+            crate::identity::tls::FOREIGN_CA
+        );
+        let role = issued.role();
+        let also_trusted = issued.roots.take().map(|roots| roots.also).unwrap_or_default();
+        let raft_id = Some(issued.raft_id).filter(|member_id| *member_id != 0);
+        if let Some(member_id) = raft_id {
+            manager::log_identity::give_up(&state_dir)?;
+            manager::log_identity::claim(&state_dir, member_id)?;
+        }
+        failpoint::reach("join.claimed");
+        let identity = Identity {
+            format: Identity::FORMAT,
+            node: issued.node_id.clone(),
+            cluster: issued.cluster_id.clone(),
+            cert_pem: issued.cert_pem,
+            key_pem,
+            ca_pem: issued.ca_pem,
+            also_trusted,
+            cross_pem: Some(issued.cross_pem).filter(|pem| !pem.is_empty()),
+            advertises_own: address::is_local(&issued.addr),
+            advertise_addr: issued.addr,
+            listen_addr: listen_addr.to_string(),
+            raft_id,
+            managers: issued.managers.iter().map(Into::into).collect(),
+            incarnation: issued.incarnation.max(ClusterEpoch::FIRST.0),
+            superseded: None,
+        };
+        let begun = match identity.save(&state_dir) {
+            Ok(()) => {
+                failpoint::reach("join.saved");
+                self.daemon.start_member(identity, listener, None).await
+            }
+            Err(error) => Err(error),
+        };
+        let member = begun.inspect_err(|_| forget(&state_dir)).with_context(|| {
+            format!(
+                "this machine joined the cluster as node {}, but the node failed to start; remove it with \
+                 `rswarm node rm --force {0}` on a manager, and join again",
+                issued.node_id
+            )
+        })?;
+        self.daemon.set_membership(Membership::Active(member.clone()));
+        let hints: String =
+            warnings.iter().map(|check| format!("\nhelp: {}: {}", check.message, check.fix)).collect();
+        session(&member).await.context(
+            "joined, but the leader has not responded yet; this node keeps retrying in the background",
+        )?;
+        if raft_id.is_some() {
+            wait_until_voter(&member).await.map_err(|error| anyhow!("{error:#}{hints}"))?;
+        }
+        let (node_id, cluster_id) = (issued.node_id, issued.cluster_id);
+        warnings.extend(
+            member.subnet_overlaps().into_iter().map(|found| doctor::failed(doctor::routes::NAME, found)),
+        );
+        Ok(pb::JoinResponse { node_id, cluster_id, role: role.into(), warnings })
+    }
+
+    /// Returns warnings about the data that leaves with this node.
+    pub(super) async fn leave_cluster(&self, request: pb::LeaveRequest) -> Result<Vec<String>> {
+        let (force, mut warnings) = (request.force, Vec::new());
+        let _changing = self.daemon.changing.lock().await;
+        let state_dir = self.daemon.host_services.config.state_dir.clone();
+        match self.daemon.membership() {
+            Membership::Inactive => bail!("this node is not part of a cluster"),
+            Membership::Failed(why) => ensure!(
+                force,
+                "this node cannot participate in its cluster ({why}), so it cannot notify the managers; use --force to leave anyway"
+            ),
+            Membership::Active(member) => {
+                let wanted = member.refused().is_none();
+                if wanted {
+                    if let Some(manager) = member.manager().filter(|_| !force) {
+                        // A manager that was just promoted may have to catch up first. Without a quorum, its
+                        // current state is used.
+                        let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, manager.cluster().log().read_index())
+                            .await;
+                        bail!("{}", manager_leave_error(&manager, &member));
+                    }
+                    match goodbye(&member, request).await {
+                        Ok(value) => warnings = value,
+                        Err(error) if force => {
+                            tracing::warn!(
+                                error = format!("{error:#}"),
+                                "leaving without notifying the managers"
+                            );
+                        }
+                        Err(error) => match error.downcast_ref::<tonic::Status>() {
+                            Some(status) if status.code() == tonic::Code::FailedPrecondition => {
+                                bail!("{}", status.message())
+                            }
+                            _ => bail!("cannot notify the managers: {error:#}; use --force to leave anyway"),
+                        },
+                    }
+                }
+                member.agent().clear().await.context("cannot stop this node's containers")?;
+                member.stop().await;
+            }
+        }
+        let config = &self.daemon.host_services.config;
+        gateway::end(&config.run_dir, &config.cgroup_parent).await;
+        agent::forget_payloads(&config.run_dir);
+        remove_membership_files(&state_dir)?;
+        self.daemon.set_membership(Membership::Inactive);
+        Ok(warnings)
+    }
+}
