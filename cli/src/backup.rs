@@ -149,13 +149,13 @@ mod tests {
     #[test]
     fn a_recovery_key_is_printed_and_a_passphrase_is_not() {
         let done = pb::BackupDone { cluster_name: "default".into(), index: 42, services: 3, nodes: 5 };
-        expect![[r"
-            Cluster default (3 services, 5 nodes, as of index 42) is backed up into cluster.backup, 12.3kB.
+        expect![[r#"
+            Backed up cluster default (3 services, 5 nodes, as of index 42) to cluster.backup, 12.3kB.
 
-            Only this recovery key opens it. It is kept nowhere, so keep it apart from the file:
+            You need this recovery key to restore. It is not stored, so save it separately from the backup:
 
                 RSWKEY-1-x
-        "]]
+        "#]]
         .assert_eq(&render(&done, 12_300, "cluster.backup", Some("RSWKEY-1-x")));
         assert_eq!(render(&done, 12_300, "standard output", None).lines().count(), 1);
     }

@@ -101,19 +101,19 @@ mod tests {
 
     #[test]
     fn a_forced_new_cluster_says_what_happens_to_the_other_nodes() {
-        expect![[r"
-            The cluster goes on from the state of this manager (0abc000000001), which is now its only one, as incarnation 2.
+        expect![[r#"
+            Cluster recovered from the state of this manager (0abc000000001), which is now the only manager, in epoch 2.
 
-            On each old manager that comes back, run:
+            On each former manager that comes back, run:
 
                 rswarm rejoin
 
-            Remove those that never will with `rswarm node rm --force NODE`, and add managers in their place:
+            Remove permanently lost managers with `rswarm node rm --force NODE`, and add replacements:
 
                 rswarm join --token RSWTKN-1-d-m 10.0.0.1:2377
 
             Then take a new backup with `rswarm backup`.
-        "]]
+        "#]]
         .assert_eq(&render_recovered(&pb::InitResponse {
             node_id: "0abc000000001".into(),
             manager_token: "RSWTKN-1-d-m".into(),

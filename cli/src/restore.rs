@@ -166,19 +166,19 @@ mod tests {
 
     #[test]
     fn restore_says_what_happens_to_the_former_nodes() {
-        expect![[r"
-            Cluster default is restored as it was 2 hours ago, with 3 services: this node (0abc000000001) is its only manager, and it goes on as incarnation 2.
+        expect![[r#"
+            Restored cluster default to its state of 2 hours ago, with 3 services. This node (0abc000000001) is its only manager, in epoch 2.
 
-            Of the nodes of then (n1, n2), run on each that still exists:
+            On each node from the backup (n1, n2) that still exists, run:
 
                 rswarm rejoin 10.0.0.9:2377
 
-            and remove the others with `rswarm node rm --force NODE`.
+            Remove the others with `rswarm node rm --force NODE`.
 
             To add a manager to this cluster, run the following command:
 
                 rswarm join --token RSWTKN-1-d-m 10.0.0.9:2377
-        "]]
+        "#]]
         .assert_eq(&render(
             &pb::RestoreResponse {
                 node_id: "0abc000000001".into(),

@@ -246,12 +246,12 @@ mod tests {
         let socket = dir.path().join("s");
         let error = wait(&socket, &mut Some(child), dir.path(), "check its log at L", &|| log.log_tail())
             .expect_err("it ended");
-        expect_test::expect![[r"
-            Error: the daemon ended at once (exit status: 1); its last words:
+        expect_test::expect![[r#"
+            Error: the daemon exited during startup (exit status: 1); last log lines:
               early
               cannot bind port 2377
-              help: its log is L
-        "]]
+              help: check its log at L
+        "#]]
         .assert_eq(&super::super::failure::report(&error));
     }
 }

@@ -368,7 +368,7 @@ mod tests {
             Nodes       2 managers, 1 worker
             Services    2, 4 of 5 tasks running
             Leader      n1 (10.0.0.1:2377), term 4
-            Quorum      2 of 3 managers reachable, none may fail
+            Quorum      2 of 3 managers reachable, no failures tolerated
             This node   n1 (0000000000001), manager, daemon up for 2 hours
 
             NODE      ROLE               STATUS    AVAILABILITY   ADDRESS          SINCE
@@ -415,12 +415,12 @@ mod tests {
         let mut worker = response();
         worker.role = pb::Role::Worker.into();
         (worker.nodes, worker.problems, worker.quorum) = (vec![], vec![], false);
-        expect![[r"
+        expect![[r#"
             Cluster     0000000000clu
             Managers    10.0.0.1:2377, 10.0.0.2:2377, 10.0.0.3:2377
-            Contact     LOST: no leader answers this node
+            Contact     LOST: this node cannot reach a leader
             This node   n1 (0000000000001), worker, daemon up for 2 hours
-        "]]
+        "#]]
         .assert_eq(&render(&worker, samples::NOW).expect("it renders"));
     }
 
@@ -433,15 +433,15 @@ mod tests {
             cures: vec!["`rswarm rejoin`".into()],
             ..Default::default()
         };
-        expect![[r"
-            This node does not take part in its cluster.
+        expect![[r#"
+            This node is not participating in its cluster.
 
             What is wrong:
               - the cluster was started anew
 
             What to do:
               - `rswarm rejoin`
-        "]]
+        "#]]
         .assert_eq(&render(&outdated, 0).expect("it renders"));
     }
 

@@ -240,9 +240,9 @@ mod tests {
         case(
             silent(),
             &["n1=a", "n2=b!"],
-            &expect![[r"
+            &expect![[r#"
                 sha256:bbbbbbbbbbbb, from node n2
-                managers have different images under the name app: n1 has sha256:aaaaaaaaaaaa, and n2 has sha256:bbbbbbbbbbbb, which is used, where the command was typed"]],
+                managers have different images under the name app: n1 has sha256:aaaaaaaaaaaa, and n2 has sha256:bbbbbbbbbbbb, which is used because the command was run there"#]here"#]],
         );
         case(lacks(), &["n1=a~", "n2=b!", "n3=b"], &expect!["sha256:bbbbbbbbbbbb, from node n2"]);
         case(
@@ -252,8 +252,8 @@ mod tests {
                 sha256:cccccccccccc, from node n3
                 managers have different images under the name app: n4 has sha256:dddddddddddd, and n3 has sha256:cccccccccccc, which is used"]],
         );
-        case(lacks(), &[], &expect![[r#"Nowhere("it has no such image")"#]]);
-        case(silent(), &[], &expect![[r#"Perhaps("it does not answer")"#]]);
+        case(lacks(), &[], &expect![[r#"NotFound("it has no such image")"#]]);
+        case(silent(), &[], &expect![[r#"RegistryUnavailable("it does not answer")"#]]);
     }
 
     #[test]

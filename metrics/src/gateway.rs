@@ -44,22 +44,22 @@ mod tests {
         let mut text = Text::new(Format::Prometheus, Part::All);
         add(&mut text, &requests());
         add(&mut text, &pb::HttpCounts::default());
-        expect![[r#"
-            # HELP rswarm_http_requests_total Requests by service, version and class of the answer.
+        expect![[r##"
+            # HELP rswarm_http_requests_total Requests by service, version and status class.
             # TYPE rswarm_http_requests_total counter
             rswarm_http_requests_total{service="web",version="7",class="2xx"} 3
             rswarm_http_requests_total{service="web",version="7",class="5xx"} 1
-            # HELP rswarm_http_aborted_requests_total Requests that their clients gave up.
+            # HELP rswarm_http_aborted_requests_total Requests aborted by the client.
             # TYPE rswarm_http_aborted_requests_total counter
             rswarm_http_aborted_requests_total{service="web"} 2
-            # HELP rswarm_http_request_duration_seconds Time until answers began.
+            # HELP rswarm_http_request_duration_seconds Time until the response started.
             # TYPE rswarm_http_request_duration_seconds histogram
             rswarm_http_request_duration_seconds_bucket{service="web",version="7",le="0.005"} 1
             rswarm_http_request_duration_seconds_bucket{service="web",version="7",le="1"} 3
             rswarm_http_request_duration_seconds_bucket{service="web",version="7",le="+Inf"} 4
             rswarm_http_request_duration_seconds_sum{service="web",version="7"} 2.5
             rswarm_http_request_duration_seconds_count{service="web",version="7"} 4
-        "#]]
+        "##]]
         .assert_eq(&text.finish().concat());
     }
 }

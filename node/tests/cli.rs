@@ -40,12 +40,12 @@ fn prints(fake: &Fake, words: &[&str], text: &str) {
 fn without_a_daemon_the_cure_is_named() {
     let dir = tempfile::tempdir().expect("a directory");
     let socket = dir.path().join("none.sock");
-    expect![[r"
+    expect![[r#"
         --- stderr
-        Error: no rswarm daemon answers at SOCKET
-          help: start one with `rswarm init` or `rswarm join`, or `systemctl start rswarm`; if it listens elsewhere, name its socket with --socket or RSWARM_SOCKET
+        Error: no rswarm daemon is listening on SOCKET
+          help: start one with `rswarm init` or `rswarm join`, or `systemctl start rswarm`; if it listens elsewhere, specify its socket with --socket or RSWARM_SOCKET
         --- exit 1
-    "]]
+    "#]]
     .assert_eq(&told(&rswarm(&socket, &["service", "ls"]), &socket));
     // A socket without a listener leads to the same message.
     drop(std::os::unix::net::UnixListener::bind(&socket).expect("a socket"));
@@ -67,11 +67,11 @@ fn a_request_is_repeated_with_its_id_if_the_daemon_was_lost_before_it_answered()
 #[test]
 fn only_reading_commands_accept_stale_answers() {
     let fake = Fake::start();
-    expect![[r"
+    expect![[r#"
         --- stderr
-        Error: --stale is for what lists or inspects nodes, services, tasks, networks, secrets, configs and stacks
+        Error: --stale only applies to listing or inspecting nodes, services, tasks, networks, secrets, configs and stacks
         --- exit 2
-    "]]
+    "#]]
     .assert_eq(&answer(&fake, &["--stale", "service", "rm", "web"]));
 }
 
@@ -179,9 +179,9 @@ fn a_service_is_created_and_waited_for() {
         web: 1 of 2 tasks running
           web.1  running on n1
           web.2  preparing on n2
-        web: 2 of 2 tasks running; watching that they stay so
+        web: 2 of 2 tasks running; verifying that they are stable
           web.2  running on n2
-        web: converged, 2 of 2 tasks run"#]]
+        web: converged, 2 of 2 tasks running"#]]
     .assert_eq(told);
     assert_eq!(output.status.code(), Some(0));
 }
@@ -205,15 +205,15 @@ fn detached_and_quiet_commands_say_only_the_id() {
 #[test]
 fn a_service_that_does_not_converge_quotes_its_task() {
     let fake = Fake::start();
-    expect![[r"
+    expect![[r#"
         000000000000c
         --- stderr
         broken: 0 of 1 task running
           broken.1  failed on n1: exited with 3: no such table
-        Error: `broken` does not converge (task broken.1): exited with 3: no such table
+        Error: `broken` failed to converge (task broken.1): exited with 3: no such table
           help: see `rswarm service ps --no-trunc broken` and `rswarm service logs broken`
         --- exit 3
-    "]]
+    "#]]
     .assert_eq(&answer(&fake, &["service", "create", "--name", "broken", "rswarm/demo"]));
     let output = rswarm(fake.socket(), &["service", "create", "--name", "paused", "-q", "rswarm/demo"]);
     assert_eq!(output.status.code(), Some(5));
@@ -245,12 +245,12 @@ fn a_refusal_names_the_object_and_the_cure() {
         --- exit 1
     "]]
     .assert_eq(&answer(&fake, &["service", "update", "--image", "x", "nosuch"]));
-    expect![[r"
+    expect![[r#"
         --- stderr
-        Error: there is no node `n7`
+        Error: no such node: `n7`
           help: `rswarm node ls` shows the nodes
         --- exit 1
-    "]]
+    "#]]
     .assert_eq(&answer(&fake, &["node", "inspect", "n7"]));
 }
 
@@ -478,12 +478,12 @@ fn image_commands_print_the_same_as_dockers() {
         --- exit 0
     "]]
     .assert_eq(&answer(&fake, &["image", "prune", "-af", "--filter", "until=24h"]));
-    expect![[r"
+    expect![[r#"
         --- stderr
-        Error: standard input is no terminal, so nobody can be asked
-          help: say --force
+        Error: cannot prompt for confirmation: standard input is not a terminal
+          help: use --force to skip the prompt
         --- exit 2
-    "]]
+    "#]]
     .assert_eq(&answer(&fake, &["image", "prune"]));
     expect![[r"
         The push refers to repository [lan:5000/web]

@@ -110,7 +110,7 @@ fn the_first_screen_says_what_is_wrong_and_since_when() {
 #[test]
 fn tasks_show_why_they_wait_and_cannot_control_the_terminal() {
     let (text, _) = shown(&mut State::default(), &[Key::Char('3')]);
-    expect![[r"
+    expect![[r#"
         ✖ 2 problems
          1 problems  2 services [3 tasks] 4 nodes  5 events
           TASK    STATE     NODE      SINCE       REASON
@@ -118,8 +118,8 @@ fn tasks_show_why_they_wait_and_cannot_control_the_terminal() {
         ● web.1   running   one       3 minutes
         – web.1   failed    one       3 minutes
 
-        Enter open   l logs   w why   / filter   ctrl-z only what is wrong   ?
-    "]]
+        Enter open   l logs   w why   / filter   ctrl-z problems only   ? keys
+    "#]]
     .assert_eq(&text);
 }
 

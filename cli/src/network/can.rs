@@ -163,23 +163,23 @@ mod tests {
         std::sync::Arc::make_mut(&mut agent.spec.task).set_on_host(true);
         text += &explain(&web, &agent, 80, Protocol::Tcp);
         text += &explain(&agent, &db, 80, Protocol::Tcp);
-        expect![[r"
+        expect![[r#"
             yes: on network shut, db allows web:5432/tcp
-                by its address there, yes: on network open, db allows web:5432/tcp
+                by IP address, yes: on network open, db allows web:5432/tcp
             no: network shut is isolated, and db allows web:5432/tcp, cache, not web to port 80/tcp
                 rswarm service update --allow-from-add web:80/tcp db
-                by its address there, no: on network open, db allows web:5432/tcp, cache, not web to port 80/tcp
-                everybody reaches it by port 8080/tcp of every node
-            yes: network open is not isolated, and web takes connections from everybody on it
-                by its address there, no: network shut is isolated, and web allows nobody, not db to port 53/udp
+                by IP address, no: on network open, db allows web:5432/tcp, cache, not web to port 80/tcp
+                published to all clients on port 8080/tcp of every node
+            yes: network open is not isolated, and web accepts all connections on it
+                by IP address, no: network shut is isolated, and web allows nobody, not db to port 53/udp
             no: network shut is isolated, and mute allows nobody, not web to port 53/udp
                 rswarm service update --allow-from-add web:53/udp mute
             no: far and db have no network in common
                 rswarm service update --network-add open far
-            no: agent is on the network of its nodes, and has no name; connect to one of them
-            no: agent is on the network of its nodes, where the cluster's names are unknown
-                everybody reaches it by port 8080/tcp of every node
-        "]]
+            no: agent uses the host network and has no DNS name; connect to one of its nodes
+            no: agent uses the host network, where cluster DNS names do not resolve
+                published to all clients on port 8080/tcp of every node
+        "#]]
         .assert_eq(&text);
     }
 

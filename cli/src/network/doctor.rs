@@ -196,7 +196,7 @@ mod tests {
 
             n1 to n3: no packet comes
 
-            Round trips; `-` are two nodes that have nothing to say to each other, `!` is trouble.
+            Round-trip times; `-` means that the two nodes do not need to communicate, and `!` marks a problem.
         "#]]
         .assert_eq(&render(&report).expect("it renders"));
     }
@@ -228,10 +228,10 @@ mod tests {
             n1          ·         4.27 Gbit/s
             n2          -         ·
 
-            n2 to n1: its throughput was not measured: no answer within 3 s
+            n2 to n1: cannot measure throughput: no answer within 3 s
 
-            Round trips; `-` are two nodes that have nothing to say to each other, `!` is trouble.
-            Then how fast one stream was, while no other way from or to these two nodes was measured.
+            Round-trip times; `-` means that the two nodes do not need to communicate, and `!` marks a problem.
+            Throughput is for a single stream, with no other measurement running on either node.
         "#]]
         .assert_eq(&render(&report).expect("it renders"));
         assert_eq!([950, 12_345_678].map(rate), ["0.95 kbit/s", "12.34 Mbit/s"]);

@@ -297,7 +297,7 @@ mod tests {
              Env:		A=1
              StopGrace:	10s
              Mount:		/srv at /data (read-only)
-             Mount:		memory of 64MiB at /tmp
+             Mount:		tmpfs of 64MiB at /tmp
             Limits:
              CPU:		0.5
              Memory:	64MiB

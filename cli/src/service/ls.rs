@@ -177,7 +177,7 @@ mod tests {
             render(&[samples::service("web")], &[], &options).expect_err("it is misspelt").to_string();
         expect![[r#"
             template parsing error: template: :1:2: executing "" at <.Nmae>: can't evaluate field Nmae in type service
-              the columns are ID, Name, Mode, Replicas, Image, Ports"#]]
+              available columns: ID, Name, Mode, Replicas, Image, Ports"#]]
         .assert_eq(&error);
     }
 }

@@ -344,10 +344,10 @@ mod tests {
         failed.failing_task = "web.2".into();
         let failure = verdict("web", &failed, false).expect("it ends").expect_err("it failed");
         assert_eq!(failure.exit, Exit::NotConverged);
-        expect![[r"
-            Error: `web` does not converge (task web.2): exited with 1
+        expect![[r#"
+            Error: `web` failed to converge (task web.2): exited with 1
               help: see `rswarm service ps --no-trunc web` and `rswarm service logs web`
-        "]]
+        "#]]
         .assert_eq(&crate::failure::report(&failure.into()));
     }
 

@@ -168,10 +168,10 @@ mod tests {
             objects(&[("network", "proxy"), ("secret", "key"), ("volume", "data"), ("config", "nginx")]);
         let known = objects(&[("config", "nginx"), ("config", "proxy")]);
         let error = absent(&external, &known).expect("three are absent");
-        expect_test::expect![[r"
-            Error: the cluster does not have: network proxy, secret key, volume data
-              help: make it first: `rswarm network create proxy`, `rswarm secret create key FILE`, `rswarm volume create data` or `rswarm volume import data SOURCE`
-        "]]
+        expect_test::expect![[r#"
+            Error: external objects not found: network proxy, secret key, volume data
+              help: create them first: `rswarm network create proxy`, `rswarm secret create key FILE`, `rswarm volume create data` or `rswarm volume import data SOURCE`
+        "#]]
         .assert_eq(&crate::failure::report(&error.into()));
         assert!(absent(&external, &external).is_none());
     }

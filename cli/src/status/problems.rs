@@ -138,6 +138,6 @@ mod tests {
         status.trouble_counts = [("crash-loop".to_owned(), 200), ("no-place".to_owned(), 4)].into();
         let mut text = String::new();
         list(&mut text, &status, 1_720_000);
-        expect!["  - and 184 more; altogether 200 crash-loop, 4 no-place; `rswarm status --format json` has the worst 30"].assert_eq(text.lines().last().unwrap_or_default());
+        expect!["  - and 184 more; in total 200 crash-loop, 4 no-place; `rswarm status --format json` lists the 30 most severe"].assert_eq(text.lines().last().unwrap_or_default());
     }
 }

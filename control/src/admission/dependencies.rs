@@ -117,10 +117,10 @@ mod tests {
         told(create(on("db", &[])), expect!["done"]);
         told(create(on("api", &["db"])), expect!["done"]);
         told(create(on("web", &["api", "db"])), expect!["done"]);
-        told(update(on("db", &["web"])), expect!["FailedPrecondition: services cannot wait for each other: db → web → db"]);
+        told(update(on("db", &["web"])), expect!["FailedPrecondition: dependency cycle detected: db → web → db"]);
         told(Request::RemoveService { service: "db".into() }, expect!["done"]);
         told(update(on("web", &["api", "db"])), expect!["done"]);
-        told(create(on("db", &["api"])), expect!["FailedPrecondition: services cannot wait for each other: db → api → db"]);
+        told(create(on("db", &["api"])), expect!["FailedPrecondition: dependency cycle detected: db → api → db"]);
     }
 
     #[rustfmt::skip]
@@ -128,7 +128,7 @@ mod tests {
     fn the_services_of_a_set_may_be_declared_in_any_order() {
         let mut testbed = testbed();
         let mut told = |request: Request, expected: Expect| expected.assert_eq(&testbed.words(&request));
-        told(set(&[("a", &["b"]), ("b", &["c"]), ("c", &["a"])]), expect!["FailedPrecondition: services cannot wait for each other: a → b → c → a"]);
+        told(set(&[("a", &["b"]), ("b", &["c"]), ("c", &["a"])]), expect!["FailedPrecondition: dependency cycle detected: a → b → c → a"]);
         told(set(&[("a", &["b"]), ("b", &["c"])]), expect!["NotFound: no such service: c, on which b depends"]);
         told(set(&[("a", &["b"]), ("b", &["c"]), ("c", &[])]), expect!["done"]);
         told(set(&[("a", &[]), ("b", &["a"]), ("c", &["b"])]), expect!["done"]);

@@ -151,12 +151,12 @@ mod tests {
             let request = create(on(&testbed, network, name, aliases));
             expected.assert_eq(&admit(state, &request, now).map_or_else(|refused| refused.to_string(), |_| "done".into()));
         };
-        told("back", "web", &[], expect!["the name `web` leads to service Web on network back, because DNS does not distinguish capital letters; choose another name, or another network"]);
-        told("back", "Shop", &[], expect!["the name `Shop` leads to service Web on network back, because it is an alias there; choose another name, or another network"]);
-        told("back", "api", &["web"], expect!["the name `web` leads to service Web on network back, because it is the service's name; choose another name, or another network"]);
-        told("back", "api", &["tasks.web"], expect!["the name `tasks.web` leads to service Web on network back, because its tasks have such names; choose another name, or another network"]);
-        told("back", "api", &["web.2"], expect!["the name `web.2` leads to service Web on network back, because its tasks have such names; choose another name, or another network"]);
-        told("back", "api", &["1.api"], expect!["the name `1.api` leads to service api on network back, because its tasks have such names; choose another name, or another network"]);
+        told("back", "web", &[], expect!["the name `web` resolves to service Web on network back, because DNS names are case-insensitive; choose another name or network"]);
+        told("back", "Shop", &[], expect!["the name `Shop` resolves to service Web on network back, because it is an alias there; choose another name or network"]);
+        told("back", "api", &["web"], expect!["the name `web` resolves to service Web on network back, because it is the service's name; choose another name or network"]);
+        told("back", "api", &["tasks.web"], expect!["the name `tasks.web` resolves to service Web on network back, because that form is reserved for its tasks; choose another name or network"]);
+        told("back", "api", &["web.2"], expect!["the name `web.2` resolves to service Web on network back, because that form is reserved for its tasks; choose another name or network"]);
+        told("back", "api", &["1.api"], expect!["the name `1.api` resolves to service api on network back, because that form is reserved for its tasks; choose another name or network"]);
         told("back", "api", &["api", "shop", "web.example.org", "tasks.shop"], expect!["done"]);
         told("default", "web", &["shop"], expect!["done"]);
     }

@@ -19,11 +19,11 @@ fn a_file_is_stored_as_it_is() {
     let (_directory, path) = file("hunter2\n");
     prints(&fake, &["secret", "create", "-l", "a=b", "db_password", &path], "000000000000s\n");
     assert_eq!(fake.bytes(), b"hunter2\n", "as in Docker, with the line feed at its end");
-    expect![[r"
+    expect![[r#"
         --- stderr
-        Error: cannot create config `app_conf`: /dev/null is empty, and a config has at least one byte
+        Error: cannot create config `app_conf`: /dev/null is empty: a config must contain at least one byte
         --- exit 1
-    "]]
+    "#]]
     .assert_eq(&answer(&fake, &["config", "create", "app_conf", "/dev/null"]));
 }
 
@@ -49,12 +49,12 @@ fn an_update_names_the_services_and_waits_for_them() {
     .assert_eq(&answer(&fake, &["config", "update", "--detach", "app_conf", &path]));
     let waited = answer(&fake, &["config", "update", "app_conf", &path]);
     assert!(waited.contains("web: converged") && waited.ends_with("--- exit 0\n"), "{waited}");
-    expect![[r"
+    expect![[r#"
         --- stderr
-        Error: nothing is to change in secret `key`
-          help: name a file with the new version, or - for standard input
+        Error: nothing to update in secret `key`
+          help: specify a file with the new version, or - for standard input
         --- exit 2
-    "]]
+    "#]]
     .assert_eq(&answer(&fake, &["secret", "update", "key"]));
 }
 

@@ -204,11 +204,11 @@ mod tests {
             "rswarm run --privileged nginx",
         ];
         let told: String = lines.iter().map(|line| format!("{line}\n    {}\n", tip(line))).collect();
-        expect![[r"
+        expect![[r#"
             rswarm service stop web
                 `rswarm service scale SERVICE=0` stops the tasks of a service, and `rswarm service rm SERVICE` removes it too
             rswarm secret create --driver vault key
-                there are no plugins; `rswarm secret create NAME FILE` stores a file
+                plugins are not supported; `rswarm secret create NAME FILE` stores a file
             rswarm compose pull
                 `rswarm up` looks for newer images, and nodes pull them
             rswarm service restart web
@@ -216,7 +216,7 @@ mod tests {
             rswarm network prune
                 `rswarm network rm NETWORK` removes a network, unless a service has joined it
             rswarm servise ls
-                there is a command `service`
+                did you mean `service`?
             rswarm leav
                 none
             rswarm frobnicate
@@ -224,18 +224,18 @@ mod tests {
             rswarm service update --env A=1 web
                 `--env-add` adds one, and `--env-rm` removes one
             rswarm service update --replica 2 web
-                there is an option `--replicas`
+                did you mean `--replicas`?
             rswarm service create --secret-add s nginx
                 these change an existing service; a new one has `--secret SECRET` and `--config CONFIG`
             rswarm service ls --formt json
-                there is an option `--format`
+                did you mean `--format`?
             rswarm service create --replicas some nginx
-                write a whole number, such as 3
+                expected an integer, such as 3
             rswarm run -d --rm nginx
                 a detached container stays until `rswarm service rm ID`, so that its output and its exit code can be read
             rswarm run --privileged nginx
-                name what the container needs: `--cap-add NET_ADMIN`, `--device /dev/fuse`; a Compose file can say `privileged: true`
-        "]]
+                grant only what the container needs: `--cap-add NET_ADMIN`, `--device /dev/fuse`; a Compose file can set `privileged: true`
+        "#]]
         .assert_eq(&told);
     }
 

@@ -129,15 +129,15 @@ mod tests {
         let words = without_leader(&voters(&[None, Some(12), Some(300)]), Duration::from_secs(11));
         check(
             &words,
-            &expect![[r"
-            - no leader for 11 s: 1 of 3 managers can be reached from here, and more than half, 2, must be online and reach each other
-            - manager n2 (10.0.0.2:2377) has not been heard from for 12 s
-            - manager n3 (10.0.0.3:2377) has not been heard from for 5 min
-            - running containers keep their networks and published ports; without a leader nothing is restarted, moved or changed, and no node can join
-            =- bring back 1 of n2, n3: start the machine, or its daemon (`systemctl start rswarm`), or mend the network between; the cluster then goes on by itself
-            - if managers have other addresses now: `rswarm rejoin ADDRESS` here, with the present address of one
-            - only if they are lost for good: `rswarm init --force-new-cluster` here lets this manager go on alone, with the state it has; whichever comes back after all then types `rswarm rejoin`
-        "]],
+            &expect![[r#"
+                - no leader for 11 s: 1 of 3 managers are reachable from this node, but a quorum of 2 must be online and reach each other
+                - manager n2 (10.0.0.2:2377) has been unreachable for 12 s
+                - manager n3 (10.0.0.3:2377) has been unreachable for 5 min
+                - running containers keep their networks and published ports; without a leader nothing is restarted, moved or changed, and no node can join
+                =- bring back 1 of n2, n3: start the machine or its daemon (`systemctl start rswarm`), or repair the network; the cluster then recovers automatically
+                - if the managers' addresses have changed: run `rswarm rejoin ADDRESS` on this node, with the current address of one of them
+                - only if they are permanently lost: run `rswarm init --force-new-cluster` on this node to make it the only manager, with its current state; run `rswarm rejoin` on any manager that comes back later
+            "#]],
         );
     }
 
@@ -163,14 +163,14 @@ mod tests {
         let words = without_contact(&voters(&[None, Some(7)]), Some(Duration::from_secs(8)));
         check(
             &words,
-            &expect![[r"
-            - this node has not heard from a leader for 8 s; containers that exit are not restarted
-            - manager n1 answers, and has no leader either
-            - manager n2 has not answered for 7 s
-            =- bring managers back until more than half of the 2 are online and reach each other; this node then finds the leader by itself, and `rswarm status` on a manager tells more
-            - if managers have other addresses now: `rswarm rejoin ADDRESS` here, with the present address of one
-            - only if more than half of the managers are lost for good: `rswarm init --force-new-cluster` on one that survived
-        "]],
+            &expect![[r#"
+                - this node has not heard from a leader for 8 s; containers that exit are not restarted
+                - manager n1 responds, but has no leader either
+                - manager n2 has not responded for 7 s
+                =- bring managers back until more than half of the 2 are online and reach each other; this node then finds the leader automatically; run `rswarm status` on a manager for details
+                - if the managers' addresses have changed: run `rswarm rejoin ADDRESS` on this node, with the current address of one of them
+                - only if more than half of the managers are permanently lost: run `rswarm init --force-new-cluster` on a surviving manager
+            "#]],
         );
     }
 }
