@@ -1,4 +1,4 @@
-//! The allocator of all commands, and the way in which idle threads return memory to the system.
+//! The global allocator, and the function with which idle threads return memory to the system.
 
 use mimalloc::MiMalloc;
 
@@ -13,7 +13,7 @@ unsafe extern "C" {
     safe fn mi_collect(force: bool);
 }
 
-/// Returns the memory that the calling thread has freed, and what ended threads have left.
+/// Returns to the system the memory that the calling thread has freed, and any left by threads that have exited.
 pub fn release() {
     mi_collect(true);
 }
@@ -24,7 +24,7 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    /// The memory that belongs to this process alone, in bytes.
+    /// This process's private memory, in bytes.
     fn own_memory() -> usize {
         let status = std::fs::read_to_string("/proc/self/status").unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();

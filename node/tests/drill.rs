@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use rswarm_chaos::lab::{Lab, require_root};
 use serde_json::Value;
 
-/// Allows one lab at a time: two labs under load would take all processors of a small machine.
+/// Allows one lab at a time: two labs under load would saturate all CPUs of a small machine.
 static TURN: Mutex<()> = Mutex::new(());
 
 /// Runs drills with the real binary on a lab of their own, and returns their reports.

@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// An emulated processor is slow.
+/// An emulated CPU is slow.
 const PATIENCE: Duration = Duration::from_secs(600);
 
 /// These claims take minutes, so they run only if they are named.

@@ -46,7 +46,7 @@ impl Activity {
         );
     }
 
-    /// The events since a time, and a receiver of all later ones.
+    /// Returns the events since `since_ms`, and a receiver for all later ones.
     pub fn subscribe(&self, since_ms: u64) -> (Vec<pb::Event>, broadcast::Receiver<pb::Event>) {
         let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         (recent.iter().filter(|event| event.at_ms >= since_ms).cloned().collect(), self.sender.subscribe())

@@ -30,8 +30,8 @@ pub async fn bind(state_dir: &Path, identity: Identity) -> Result<(Identity, Tcp
     Ok((identity, listener))
 }
 
-/// The address at which a node connects to itself if its advertise address may not work for that: behind NAT, it
-/// belongs to a router, and the port may differ.
+/// The address that a node uses to connect to itself when its advertise address may not work: behind NAT, that
+/// address belongs to a router, and the port may differ.
 pub fn local(identity: &Identity) -> Option<SocketAddr> {
     let listen: SocketAddr = identity.listen_addr.parse().ok()?;
     let advertised: SocketAddr = identity.advertise_addr.parse().ok()?;

@@ -1,7 +1,7 @@
 //! Spawns async tasks and blocking work.
 //!
-//! The runtime's code for a task is some 5 KB, and is compiled for each type of future and for each kind of scheduler.
-//! Boxed futures with the same result have the same type.
+//! The runtime's code for a task is about 5 KB, and is monomorphized for each future type and each kind of scheduler.
+//! Boxing gives all futures with the same output the same type, which reduces the binary size.
 
 use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;

@@ -53,7 +53,7 @@ pub fn offset_ms() -> i64 {
 }
 
 static OFFSET_MS: AtomicI64 = AtomicI64::new(0);
-/// A smaller offset may only be the delay of a heartbeat.
+/// Smaller offsets are ignored, because they may just be heartbeat latency.
 const OFFSET_MIN_MS: u64 = 5_000;
 
 static CLOCK: MonotonicClock = MonotonicClock(Mutex::new(None));
@@ -117,7 +117,7 @@ mod tests {
         assert_eq!(clock.after(0, 1_000, 0), 1_000);
         assert_eq!(clock.after(6_400, 7_400 + hour, 0), 7_500, "a little faster");
         assert_eq!(clock.after(12_800, 13_800 + hour, 0), 14_000);
-        // In the end the time is right, and stays so.
+        // The time eventually converges, and stays correct.
         assert_eq!(clock.after(70 * hour, 1_000 + 71 * hour, 0), 1_000 + 71 * hour);
         assert_eq!(clock.after(70 * hour + 5, 1_005 + 71 * hour, 0), 1_005 + 71 * hour);
     }

@@ -160,7 +160,7 @@ pub struct Config {
     pub otlp: Option<Otlp>,
     /// Where the egress probe sends its packet.
     pub egress_target: EgressTarget,
-    /// The disk usage from which images are removed, and from which the node receives no new tasks.
+    /// The disk usage thresholds for image garbage collection, and for no longer scheduling tasks on the node.
     pub disk_thresholds: Thresholds,
     /// Warnings about keys in the file that have no effect any more.
     pub obsolete: Vec<String>,
@@ -250,7 +250,7 @@ fn docker_port(file: &File) -> Result<Option<DockerPort>> {
     }))
 }
 
-/// `KEY=VALUE`, each key once.
+/// Parses `KEY=VALUE` labels. Each key may appear only once.
 fn labels(texts: &[String]) -> Result<Labels> {
     let mut labels = Labels::new();
     for text in texts {
@@ -263,7 +263,7 @@ fn labels(texts: &[String]) -> Result<Labels> {
     Ok(labels)
 }
 
-/// A path below the root of the hierarchies: `/rswarm` and `rswarm` are the same group.
+/// Normalizes the path, which is relative to the cgroup root: `/rswarm` and `rswarm` are the same cgroup.
 fn cgroup_parent(value: Option<String>) -> Result<String> {
     let value = value.unwrap_or_else(|| "rswarm".into());
     let path = value.trim_matches('/');

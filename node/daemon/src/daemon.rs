@@ -43,8 +43,8 @@ pub fn run(
     sockets: mpsc::Sender<TaskSocket>,
     state: OwnState,
 ) -> LocalBoxFuture<'static, Result<()>> {
-    // The future is boxed, because the crate that awaits an `async fn` compiles it again, and with it all that it
-    // contains: here, most of the daemon.
+    // The future is boxed, because a crate that awaits an `async fn` compiles it again along with everything it calls,
+    // which here is most of the daemon.
     Box::pin(run_parts(config, sockets, state))
 }
 
@@ -68,7 +68,7 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
     }
     config.obsolete.iter().for_each(|warning| tracing::warn!("{warning}"));
     let config = Arc::new(config);
-    // Before the socket exists, so that a client that sees the daemon respond can stop it gracefully.
+    // Install the handlers before creating the socket, so that a daemon that responds can also be stopped gracefully.
     let stop_signal = stop_signal()?;
     let stop = CancellationToken::new();
     let incoming = listen::unix(&config.socket, stop.clone()).await?;
@@ -179,7 +179,7 @@ pub async fn shut_down_offline(mut config: Config) -> Result<usize> {
     if !tokio::fs::try_exists(config.run_dir.join("containers")).await? {
         return Ok(0);
     }
-    // An empty directory would have no containers, and report success.
+    // A wrong state directory would contain no containers, and the command would report success.
     anyhow::ensure!(
         tokio::fs::try_exists(config.state_dir.join("containers")).await?,
         "{} is not the state directory of the daemon that used {}: pass --state-dir",
@@ -187,7 +187,7 @@ pub async fn shut_down_offline(mut config: Config) -> Result<usize> {
         config.run_dir.display()
     );
     let _locks = lock(&config)?;
-    // No container is started, so no runtime is checked and no cgroup is created. Each container knows its own.
+    // No container is started, so skip the runtime check and cgroup creation. Each container records its own.
     config.runtime = None;
     let executor = open_executor(&config, "/dev/null").await?;
     let tasks = running(&executor).len();
@@ -209,7 +209,7 @@ async fn open_executor(config: &Config, cgroup_mount: &str) -> Result<Executor> 
     .context("cannot open the container executor")
 }
 
-/// The settings of registries from the configuration, with the credentials of this machine.
+/// The registry settings from the configuration, with this machine's credentials.
 fn registries(config: &Config) -> Registries {
     let mut registries = Registries::from_environment();
     registries.logins = Some(config.state_dir.join("registry-logins.json"));
@@ -230,8 +230,7 @@ fn registries(config: &Config) -> Registries {
     registries
 }
 
-/// The lock in the run directory. A daemon that stops removes it, and leaves only the sockets for the next
-/// one there.
+/// The lock file in the run directory. A stopping daemon removes it, leaving only the sockets for the next daemon.
 const RUN_LOCK: &str = "run.lock";
 
 /// Locks the state directory and the run directory. The latter holds the state of containers and networks, so

@@ -23,11 +23,11 @@ use std::time::Duration;
 const HOLD_TIMEOUT: Timespec = Timespec { tv_sec: 5, tv_nsec: 0 };
 /// The command that holds the sockets.
 const HOLD_COMMAND: &str = "hold-sockets";
-/// The unix socket at which the next daemon asks for them, in the run directory.
+/// The Unix socket in the run directory on which the next daemon requests them.
 const HANDOVER_SOCKET: &str = "next.sock";
-/// Sockets in one message; the kernel allows 253.
+/// The number of file descriptors per message; the kernel allows 253.
 const FDS_PER_MESSAGE: usize = 250;
-/// The longest list of their names, in bytes.
+/// The maximum size of the list of socket names, in bytes.
 const NAMES_MAX: usize = 64 << 10;
 
 /// Hands the sockets over to the next daemon with the same run directory. Returns the PID of the holder process.
@@ -54,7 +54,7 @@ pub fn leave(run_dir: &Path, sockets: Sockets) -> Result<Option<u32>> {
     holder.spawn().map(|child| Some(child.id())).context("cannot start the socket holder process")
 }
 
-/// The sockets that the previous daemon with this run directory has left, if it stopped only a moment ago.
+/// Receives the sockets from the previous daemon with this run directory, if it stopped only a moment ago.
 pub fn receive(run_dir: &Path) -> Sockets {
     let socket_path = run_dir.join(HANDOVER_SOCKET);
     let Ok(stream) = UnixStream::connect(&socket_path) else { return Sockets::new() };
@@ -87,7 +87,7 @@ pub fn dispatch() -> Option<ExitCode> {
     Some(if hold(Path::new(&socket_path)).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Waits for the next daemon, and sends it the socket pair's end that is this process's standard input.
+/// Waits for the next daemon, and sends it this process's standard input: the socket pair end that holds the sockets.
 fn hold(socket_path: &Path) -> io::Result<()> {
     let listener = UnixListener::from(io::stdout().as_fd().try_clone_to_owned()?);
     let ready_count = rustix::event::poll(&mut [PollFd::new(&listener, PollFlags::IN)], Some(&HOLD_TIMEOUT))?;
@@ -112,7 +112,7 @@ pub(crate) fn send(to: BorrowedFd<'_>, bytes: &[u8], descriptors: &[BorrowedFd<'
     Ok(())
 }
 
-/// Receives a message with its descriptors; there are none at the end.
+/// Receives a message with its file descriptors. At the end of the stream, there are none.
 pub(crate) fn take(from: BorrowedFd<'_>) -> io::Result<(String, Vec<OwnedFd>)> {
     let mut bytes = vec![0; NAMES_MAX];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FDS_PER_MESSAGE))];

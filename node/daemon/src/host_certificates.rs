@@ -12,7 +12,7 @@ use rswarm_control::state::{Change, State};
 /// How far a CA's clock may be ahead.
 const CLOCK_SKEW_SECONDS: u64 = 60;
 
-/// The certificates that gateways can use, and the secrets of the others with the reason.
+/// Returns the certificates that gateways can use, and the secret name and error of each unusable one.
 pub fn all(state: &State) -> (Vec<HostsCertificate>, Vec<(String, String)>) {
     let (mut usable, mut unusable) = (Vec::new(), Vec::new());
     for content in state.contents().filter(|content| content.is_certificate()) {

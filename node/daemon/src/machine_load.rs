@@ -10,7 +10,7 @@ pub struct Ticks {
 }
 
 impl Ticks {
-    /// The time up to now.
+    /// Reads the current counters.
     pub fn now() -> Self {
         Self::read(&fs::read_to_string("/proc/stat").unwrap_or_default())
     }
@@ -18,7 +18,7 @@ impl Ticks {
     fn read(text: &str) -> Self {
         let line = text.lines().find_map(|line| line.strip_prefix("cpu ")).unwrap_or_default();
         let each: Vec<u64> = line.split_whitespace().filter_map(|word| word.parse().ok()).collect();
-        // user, nice, system, idle, iowait, irq, softirq, steal; the time of guests is part of the first two.
+        // user, nice, system, idle, iowait, irq, softirq, steal; guest time is included in the first two.
         let of = |columns: &[usize]| columns.iter().filter_map(|column| each.get(*column)).sum();
         Self { busy: of(&[0, 1, 2, 5, 6]), all: of(&[0, 1, 2, 3, 4, 5, 6, 7]) }
     }

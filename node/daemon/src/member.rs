@@ -90,8 +90,8 @@ impl std::fmt::Display for Denial {
 }
 
 impl Member {
-    /// Starts the member with the stored identity. `founded` is set if the manager is already running; `serve` handles
-    /// the calls that arrive at `listener`.
+    /// Starts the member with the stored identity. `bootstrap` is set if the manager is already running; `serve`
+    /// handles the calls that arrive at `listener`.
     pub async fn start(
         host_services: HostServices,
         identity: Identity,
@@ -102,7 +102,7 @@ impl Member {
         let node: NodeId = identity.node.parse().context("the node identity file has an invalid node ID")?;
         let cluster: ClusterId =
             identity.cluster.parse().context("the node identity file has an invalid cluster ID")?;
-        // A manager that runs already keeps its credentials, so that they are replaced in one place.
+        // Reuse a running manager's credentials, so that a renewal replaces them in one place.
         let (manager, (credentials, dialer)) = match bootstrap {
             Some(bootstrap) => (Some(bootstrap.manager), bootstrap.connections),
             None => (None, connections(&identity)?),
@@ -384,7 +384,7 @@ impl FindLeader for Member {
             if admission::has_level(&manager.cluster().state(), level).is_ok() {
                 return Ok(());
             }
-            // This manager may not have heard yet that the last one was upgraded.
+            // This manager may not know yet that the last of the other managers has been upgraded.
             let state = manager.cluster().fresh().await?;
             admission::has_level(&state, level).map_err(|refused| refused_status(&refused))
         })
@@ -446,7 +446,7 @@ impl FindLeader for Member {
                     let stopping = tokio::select! {
                         changed = status.changed() => changed.is_err(),
                         changed = leadership.changed() => changed.is_err(),
-                        // The result also changes with time alone.
+                        // The result also depends on elapsed time, so poll.
                         () = tokio::time::sleep(Duration::from_millis(50)) => false,
                     };
                     if stopping {

@@ -90,7 +90,7 @@ impl Daemon {
         }
     }
 
-    /// Makes one attempt. Returns whether no further one is needed.
+    /// Makes one attempt to resume. Returns true if no retry is needed.
     pub async fn resumed(&self, last_error: &mut Option<String>) -> bool {
         let _changing = self.changing.lock().await;
         if last_error.is_some() && !matches!(self.membership(), Membership::Failed(_)) {
@@ -126,7 +126,7 @@ impl Daemon {
         self.start_member(identity, listener, None).await.map(Some)
     }
 
-    /// Starts a member of the cluster that issued this identity. `founded` is set if the manager is already running.
+    /// Starts a member of the cluster that issued this identity. `bootstrap` is set if the manager is already running.
     pub async fn start_member(
         &self,
         identity: Identity,

@@ -19,8 +19,8 @@ impl OwnState {
         let _ = self.0.set(daemon);
     }
 
-    /// The state, at least as new as anything that was acknowledged before this call. There is none on a node that
-    /// forwards reads to a manager.
+    /// A linearizable read: the state includes every write that was acknowledged before this call. Returns `None` on a
+    /// node that forwards reads to a manager.
     pub fn fresh(&self) -> BoxFuture<'static, Result<Option<Arc<State>>, Status>> {
         let cluster = self.cluster();
         Box::pin(async move {

@@ -1,12 +1,12 @@
-//! The credentials for registries that the cluster keeps for all nodes. A manager takes them from the state; other
-//! nodes get them with the tasks that need them.
+//! Registry credentials that the cluster stores for all nodes. A manager reads them from the state; other nodes
+//! receive them with the tasks that need them.
 
 use rswarm_containers::image::{Credentials, Registries};
 use rswarm_control::model::ContentKind;
 use rswarm_control::state::State;
 use std::sync::Arc;
 
-/// The settings of registries, with the credentials for `registry` in `bytes`.
+/// The registry settings, plus the credentials for `registry` that are encoded in `bytes`.
 pub fn with_bytes(registries: &Arc<Registries>, registry: &str, bytes: &[u8]) -> Arc<Registries> {
     match Credentials::from_json(bytes) {
         Ok(credentials) => Arc::new(registries.with_shared(registry, credentials)),
@@ -18,7 +18,7 @@ pub fn with_bytes(registries: &Arc<Registries>, registry: &str, bytes: &[u8]) ->
     }
 }
 
-/// The settings of registries, with the credentials that the cluster keeps for `registry`, if there are any.
+/// The registry settings, plus the cluster's stored credentials for `registry`, if any.
 pub fn with_state(registries: &Arc<Registries>, registry: &str, state: &State) -> Arc<Registries> {
     let stored = state.content_named(ContentKind::Credential, registry);
     match stored.and_then(|content| state.payload(content.current().1.payload)) {

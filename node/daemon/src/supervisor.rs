@@ -27,7 +27,7 @@ const MESSAGE_MAX: usize = 300;
 pub struct Panic {
     /// The component, or the thread if the panic was outside any component.
     pub part: String,
-    /// `node/daemon/src/agent/session.rs:210`
+    /// The source location, such as `node/daemon/src/agent/session.rs:210`.
     pub place: String,
     /// The last panic's message.
     pub message: String,
@@ -209,7 +209,7 @@ mod tests {
         }));
         keep("tried part", stop.clone(), || async {
             let time = begun.fetch_add(1, Ordering::Relaxed);
-            // The work also survives waiting, after which another thread may poll it.
+            // The work is also supervised across an await point, after which another thread may poll it.
             tokio::time::sleep(Duration::from_millis(1)).await;
             assert!(time >= 3, "attempt {time}");
         })

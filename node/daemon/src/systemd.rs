@@ -2,8 +2,8 @@
 //!
 //! Containers must outlive the daemon's unit, so the daemon starts a transient companion unit for them, with
 //! `Delegate=yes` (see systemd's `docs/CGROUP_DELEGATION.md`). Being transient, it works with any unit file. At
-//! shutdown systemd stops the daemon first, which stops the tasks. The companion's `ExecStop` then stops whatever a
-//! dead daemon has left, still before the network and the file systems go.
+//! shutdown systemd stops the daemon first, which stops the tasks. The companion's `ExecStop` then stops any containers
+//! that a dead daemon left behind, before the network and the file systems are shut down.
 
 use crate::config::Config;
 use anyhow::{Context as _, Result, ensure};
@@ -41,13 +41,13 @@ impl Service {
         Some(Self { companion, cgroup: None })
     }
 
-    /// Starts the companion unit unless it runs, and makes its cgroup the default parent of containers.
+    /// Starts the companion unit if it is not running, and makes its cgroup the default parent of containers.
     pub async fn delegate(&mut self, config: &mut Config) -> Result<()> {
         let show = ["show", "--property=ControlGroup", "--value", &self.companion];
         let mut cgroup = output(Command::new("systemctl").args(show)).await?;
         let former = format!("system.slice/{}", self.companion);
         if cgroup.is_empty() && is_populated(&former) {
-            // systemd cannot start a unit in a cgroup that passes controllers on to its children.
+            // systemd cannot start a unit in a cgroup that has controllers enabled for its children.
             tracing::warn!(unit = self.companion, "the unit has stopped; its containers stay in its cgroup");
             cgroup = former;
         } else if cgroup.is_empty() {
@@ -111,7 +111,7 @@ impl Service {
     }
 }
 
-/// Sends a message of `sd_notify(3)`, if systemd has asked for them.
+/// Sends an `sd_notify(3)` message, if systemd has provided a notification socket.
 pub fn notify(message: &str) {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let addr = match path.as_bytes().strip_prefix(b"@") {
@@ -139,14 +139,14 @@ pub async fn with_extended_timeout<T>(work: impl Future<Output = T>) -> T {
 /// Runs the companion unit's main process, if this process was started for that purpose.
 pub fn dispatch() -> Option<ExitCode> {
     std::env::args_os().nth(1).filter(|first| first == OsStr::new(HOLD_COMMAND))?;
-    // `killall rswarm` is meant for the daemon.
+    // Rename the process, because `killall rswarm` is meant for the daemon.
     let _ = nix::sys::prctl::set_name(c"rswarm-cgroup");
     // Without the unit, nothing would stop containers in order at shutdown. systemd ends it with SIGHUP.
     let _ = [Signal::SIGTERM, Signal::SIGINT].into_iter().collect::<SigSet>().thread_block();
-    // A cgroup with processes cannot pass controllers on to its children, so this process moves into a leaf first.
+    // A cgroup with processes cannot enable controllers for its children, so this process moves into a leaf first.
     let entered =
         own_cgroup().as_deref().and_then(holder_cgroup).context("cgroups are not mounted").and_then(|leaf| {
-            // Without enabling controllers on the way.
+            // Do not enable controllers in the parent cgroups.
             let plain = Cgroup { layout: Layout { unified_controls: false, ..leaf.layout }, path: leaf.path };
             Ok(plain.create().and_then(|()| plain.enter(false))?)
         });

@@ -59,7 +59,7 @@ impl TaskAccess {
 pub struct TaskSockets {
     offered: mpsc::Sender<TaskSocket>,
     arrived: mpsc::Sender<Connection>,
-    /// By container.
+    /// The open sockets, by container ID.
     open: Mutex<BTreeMap<String, CancellationToken>>,
 }
 
@@ -70,7 +70,7 @@ impl TaskSockets {
         (Self { offered, arrived, open: Mutex::default() }, ReceiverStream::new(arrivals))
     }
 
-    /// Listens on a container's socket, if it has one. If that is done already, nothing happens.
+    /// Listens on a container's socket, if it has one. Does nothing if the socket is already open.
     pub async fn open(&self, executor: &Executor, container: &Container) -> Result<()> {
         let id = &container.id;
         let kind = container.labels.get(LABEL).and_then(|name| ApiSocket::named(name));
@@ -117,7 +117,7 @@ pub fn paths(spec: &ContainerSpec) -> Vec<String> {
     replaced.map(|mount| mount.target().to_owned()).collect()
 }
 
-/// The labels by which a restarted daemon knows a container's socket.
+/// The labels from which a restarted daemon restores a container's socket.
 pub fn labels(spec: &ContainerSpec) -> Vec<(String, String)> {
     let paths = paths(spec).into_iter().enumerate();
     let mut labels: Vec<_> = paths.map(|(order, path)| (format!("{LABEL}.{order:03}"), path)).collect();

@@ -1,4 +1,4 @@
-//! The code in the pages of the documentation.
+//! Extracts code blocks and code spans from the documentation pages.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,19 +6,19 @@ use std::path::{Path, PathBuf};
 /// A line of a script, or a code span.
 #[derive(Debug, PartialEq)]
 pub struct Code {
-    /// The page and the number of the line.
+    /// The page and line number.
     pub place: String,
     pub text: String,
     /// Whether a reader may paste the text into a shell.
     pub is_script: bool,
 }
 
-/// The folder of the whole workspace.
+/// The workspace root directory.
 pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the workspace")
 }
 
-/// All files with this extension in a folder and those below it.
+/// All files with this extension in a directory, recursively.
 pub fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).expect("a folder") {
@@ -48,7 +48,7 @@ pub fn pages() -> Vec<(String, String)> {
 pub fn of(page: &str, text: &str) -> Vec<Code> {
     let mut found = Vec::new();
     let mut language: Option<&str> = None;
-    // The beginning of a command that goes on in the next line.
+    // The start of a command that continues on the next line.
     let mut begun = String::new();
     for (number, line) in (1..).zip(text.lines()) {
         let code =

@@ -1,4 +1,4 @@
-//! Commands and options: those of scripts are parsed as the program would parse them.
+//! Checks the commands and options in the documentation. Those in scripts are parsed as the CLI would parse them.
 
 use super::code::{self, Code};
 use super::nearest;
@@ -9,7 +9,7 @@ use rswarm_cli::parser::translated;
 use rswarm_formats::short;
 use std::collections::BTreeSet;
 
-/// Docker's options that the documentation calls missing.
+/// Docker options that the documentation lists as unsupported.
 const MISSING: [&str; 2] = ["--credential-spec", "--isolation"];
 
 #[test]
@@ -76,12 +76,12 @@ fn wrong_commands_and_options_are_found() {
     }
 }
 
-/// Everything that the program understands.
+/// All commands and options that the CLI accepts.
 pub struct Known {
     program: clap::Command,
     /// The options of all commands: `--name`.
     options: BTreeSet<String>,
-    /// The names of all commands, also of those in groups.
+    /// The names of all commands, including subcommands.
     commands: BTreeSet<String>,
 }
 
@@ -106,12 +106,12 @@ impl Known {
         }
     }
 
-    /// The mistakes in a line that can be typed.
+    /// The errors in a line that users can paste into a shell.
     pub fn faults_of_script(&self, line: &str) -> Vec<String> {
         self.faults(&Code { place: String::new(), text: line.into(), is_script: true })
     }
 
-    /// The mistakes in the commands and options of a piece of code.
+    /// The errors in the commands and options of a code snippet.
     fn faults(&self, code: &Code) -> Vec<String> {
         // A note such as `(node lost)` is output.
         if code.text.starts_with('(') {
@@ -142,7 +142,7 @@ impl Known {
         faults.into_iter().map(|fault| format!("{}: {fault}", code.place)).collect()
     }
 
-    /// The reason why the program does not understand a command.
+    /// The reason why the CLI rejects a command.
     fn refusal(&self, words: &[&str], is_script: bool) -> Option<String> {
         if words.len() == 1 {
             return None;
@@ -189,7 +189,7 @@ fn without_comment(line: &str) -> (&str, &str) {
         .unwrap_or((line, ""))
 }
 
-/// The words of each command in a line. A command whose output is a word of another counts too.
+/// The tokens of each command in a line, including commands in command substitutions.
 fn commands(line: &str, is_script: bool) -> Vec<Vec<String>> {
     let mut line = line.replace("cargo run --release --", "rswarm");
     if !is_script {

@@ -1,4 +1,4 @@
-//! README begins with `cargo run`, which runs this program only if one package of the workspace says so.
+//! The README starts with `cargo run`, which runs this binary only if exactly one package in the workspace selects it.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! The help of the program: its groups, and its examples.
+//! Checks the CLI's help: its command groups and its examples.
 
 use super::commands::Known;
 use crate::Cli;

@@ -41,7 +41,7 @@ fn keys_are_found_in_templates_and_tables() {
     assert_eq!(found, [(1, "A"), (1, "B"), (1, "C"), (5, "E"), (5, "F"), (5, "G"), (5, "H…"), (8, "Kind")]);
 }
 
-/// The texts in the sources that can be keys.
+/// The strings in the source code that could be keys.
 fn known() -> BTreeSet<String> {
     let mut known = BTreeSet::new();
     for path in SOURCES.iter().flat_map(|folder| code::files(&code::root().join(folder), "rs")) {

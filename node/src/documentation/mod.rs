@@ -9,7 +9,7 @@ mod keys;
 
 use rswarm_control::spelling::edits;
 
-/// The known word with the fewest letters to change, add or remove.
+/// The known word with the smallest edit distance.
 fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a String>) -> &'a str {
     known.into_iter().min_by_key(|known| edits(word, known)).map_or("", String::as_str)
 }

@@ -189,7 +189,7 @@ fn a_gateway_has_nothing_of_its_daemon_and_another_follows_its_end() {
     let pid = u32::try_from(first).expect("a process id");
     assert!(link(pid, "root").ends_with("gateway"), "other programs have sockets elsewhere");
     assert_ne!(link(pid, "ns/net"), link(daemon, "ns/net"), "sockets without a file belong to networks");
-    // Some machines have no control groups.
+    // Some machines have no cgroups.
     let groups = read("cgroup");
     assert!(room.groups().is_empty() || groups.contains("/n1/gateway"), "{groups}");
 

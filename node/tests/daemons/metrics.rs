@@ -252,7 +252,7 @@ fn the_usage_of_a_task_is_that_of_its_program() {
         assert!(rss < 2 * memory, "{rss}");
         rss >= memory && working_set >= memory && all >= working_set
     });
-    // Other programs may leave it a small part of a processor.
+    // Other processes may leave it only a small share of a CPU.
     nodes[0].until("its processor is counted", |_| {
         let now = used("container_cpu_usage_seconds_total") - before;
         let passed = begun.elapsed().as_secs_f64();

@@ -1,4 +1,4 @@
-//! Host names on machines whose `/etc/nsswitch.conf` names modules of the C library.
+//! Hostname resolution on machines whose `/etc/nsswitch.conf` lists NSS modules of the C library.
 
 use std::fs;
 use std::path::Path;

@@ -110,7 +110,7 @@ fn read(png: &[u8]) -> (usize, Vec<Colour>) {
     (width, pixels)
 }
 
-/// The neighbour that a straight continuation comes closest to.
+/// PNG's Paeth predictor: the adjacent pixel that is closest to a linear extrapolation.
 fn similar(left: u8, up: u8, corner: u8) -> u8 {
     let wanted = i16::from(left) + i16::from(up) - i16::from(corner);
     let distance = |of: &u8| wanted.abs_diff(i16::from(*of));

@@ -112,7 +112,7 @@ impl Room {
         found
     }
 
-    /// The room's control groups in all hierarchies, the innermost first.
+    /// The sandbox's cgroups in all hierarchies, innermost first.
     pub fn groups(&self) -> Vec<PathBuf> {
         fn below(path: PathBuf, found: &mut Vec<PathBuf>) {
             for entry in fs::read_dir(&path).into_iter().flatten().flatten() {

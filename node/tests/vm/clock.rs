@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 /// The name of this program's command inside the machine.
 pub const INSIDE: &str = "start-with-a-wrong-clock";
 const AHEAD_SECS: i64 = 6 * 3600;
-/// Within this time of the correction, times must be right. An emulated processor is slow.
+/// Timestamps must be right within this time after the correction. An emulated CPU is slow.
 const SOON: Duration = Duration::from_secs(60);
 
 pub fn ahead() -> Result<(), String> {

@@ -9,8 +9,8 @@ use std::time::Duration;
 /// How long a process on a busy host may take to accept its queued connections. After that it is stopped
 /// anyway.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// The wait for connections through published ports, which do not arrive as packets of a network. An ingress
-/// tries another task after a failure, unless the connection was just being made.
+/// The delay for in-flight connections through published ports, which do not arrive as overlay packets. An ingress
+/// retries a failed connection on another task, unless the connection was just being established.
 const IN_FLIGHT_DELAY: Duration = Duration::from_millis(50);
 /// The kernel sends no event when a connection is accepted, so the queues are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -61,8 +61,8 @@ fn has_queued_connections(pid: i32) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Whether a line of the kernel's list (`Documentation/networking/proc_net_tcp.rst`) is a half-open
-/// connection, or a listener with connections to accept, whose number is its receive queue.
+/// Whether a line of `/proc/net/tcp` (see `Documentation/networking/proc_net_tcp.rst`) is a half-open connection,
+/// or a listener with a non-empty accept queue. For a listener, `rx_queue` is the length of that queue.
 fn is_waiting(line: &str) -> bool {
     let mut fields = line.split_whitespace().skip(3);
     match (fields.next(), fields.next()) {

@@ -9,10 +9,10 @@ use crate::gateway::RouteSender;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// How long the gateway may take: about as long as the leader waits for a node that is alive.
+/// The timeout for the gateway: about as long as the leader waits for a live node.
 const GATEWAY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The confirmation of the last table.
+/// The pending acknowledgment of the latest table.
 pub(super) struct Confirmation {
     outbox: Outbox,
     /// The generation of the applied table, until it is confirmed.
@@ -22,7 +22,7 @@ pub(super) struct Confirmation {
 }
 
 impl Confirmation {
-    /// Nothing to confirm yet.
+    /// Starts with no pending acknowledgment.
     pub(super) fn new(outbox: Outbox) -> Self {
         Self { outbox, open: None, until: None }
     }
@@ -85,7 +85,7 @@ mod tests {
         }
     }
 
-    /// The tables of a daemon whose gateway does not follow it yet.
+    /// The tables of a daemon whose gateway has not reconnected yet.
     fn tables() -> (Tables, Outbox, Listener) {
         let (outbox, (teller, listener)) = (Outbox::default(), channel());
         let my_addr = SocketAddr::from(([192, 0, 2, 1], 2377));

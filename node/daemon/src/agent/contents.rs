@@ -17,7 +17,7 @@ impl TaskRunner {
     /// Opens the payloads of the task's files.
     ///
     /// # Errors
-    /// If one is not here. The message names the file.
+    /// If a payload has not been received. The message names the file.
     pub(super) fn payloads_of(&self, task: &AssignedTask) -> Result<OpenPayloads> {
         let files = task.spec.containers.iter().flat_map(|container| container.profile.files());
         self.payloads.open(files.map(|(kind, file)| (file.payload, format!("{kind} {}", file.name))))
@@ -26,7 +26,7 @@ impl TaskRunner {
     /// The files that the task's container gets, with their content.
     ///
     /// # Errors
-    /// If a template cannot be filled in. The message names the file.
+    /// If a template cannot be rendered. The message names the file.
     pub(super) fn files(&self, task: &AssignedTask, payloads: &OpenPayloads) -> Result<Vec<MemoryFile>> {
         let machine = crate::machine::hostname();
         let placeholders = Placeholders::new(task, &self.node, &machine);

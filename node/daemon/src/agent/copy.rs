@@ -23,12 +23,12 @@ const QUEUE_CAPACITY: usize = 16;
 const CHUNK_BYTES: usize = 32 * 1024;
 /// Concurrent copies on a node. Each occupies a thread for as long as the client takes.
 const COPIES_MAX: usize = 32;
-/// How long the volumes of a container that has exited may take to be mounted again.
+/// The timeout for remounting the volumes of an exited container.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 
 static COPIES: Semaphore = Semaphore::const_new(COPIES_MAX);
 
-/// Copies, and sends the client the result.
+/// Performs the copy and sends the result to the client.
 pub async fn serve(
     executor: Arc<Executor>,
     volumes: Arc<Volumes>,
@@ -76,8 +76,8 @@ pub async fn serve(
     send_output(&sink, last).await;
 }
 
-/// Opens the root of a container. If the container has exited and the path leads to volumes on other file
-/// systems, they are mounted again.
+/// Opens a container's root file system. If the container has exited and the path includes volumes on other file
+/// systems, they are remounted.
 async fn open(
     executor: &Executor,
     volumes: &Arc<Volumes>,

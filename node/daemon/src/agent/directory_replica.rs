@@ -6,7 +6,7 @@ use rswarm_control::{NetworkId, NodeId};
 use rswarm_proto::convert::{self, Invalid};
 use rswarm_proto::v1 as pb;
 
-/// The directory as far as it has been received.
+/// The directory, as received so far.
 #[derive(Default)]
 pub struct DirectoryReplica {
     directory: Directory,
@@ -88,7 +88,7 @@ mod tests {
         assert_eq!(follower.follow(&news(0, 3, &[nodes(1, true)])), Ok(()));
         assert_eq!(follower.follow(&news(3, 5, &[nodes(2, false)])), Ok(()));
         assert_eq!(follower.directory.nodes.len(), 2);
-        // An edition was lost; those after it cannot be applied either, until the whole directory comes.
+        // A delta was lost, so later ones cannot be applied either until the full directory arrives.
         assert_eq!(follower.follow(&news(7, 9, &[nodes(3, false)])), Err(DeltaError::Missed { had: 5 }));
         assert_eq!(follower.follow(&news(3, 5, &[nodes(3, false)])), Err(DeltaError::Missed { had: 5 }));
         assert_eq!(follower.directory.nodes.len(), 2);

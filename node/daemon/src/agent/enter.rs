@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tonic::{Status, Streaming};
 
-/// How much is read at once, in bytes.
+/// The read buffer size, in bytes.
 const CHUNK_BYTES: usize = 32 * 1024;
 /// How long output is read after the process has exited. Its descendants may keep its streams open forever.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
@@ -142,7 +142,7 @@ pub async fn attach(
         match attached.take_input() {
             Some(fd) if rustix::termios::isatty(&fd) => {
                 let terminal = Terminal::new(fd).map_err(failed)?;
-                // Two sizes in succession, because a program redraws its screen only when the size changes.
+                // Resize twice, because a program redraws its screen only when the size changes.
                 if let Some(size) = &options.size {
                     terminal
                         .resize(&pb::WindowSize { rows: size.rows.saturating_add(1), columns: size.columns });

@@ -98,7 +98,7 @@ impl AgentLoop {
         }
     }
 
-    /// Runs a container's checks for as long as it runs.
+    /// Runs a container's health and readiness checks while the container is running.
     pub(super) fn watch(&mut self, task: TaskId) {
         match self.runner.executor.inspect(&task_runner::container_id(task)) {
             Ok(executor::Container { labels, state: executor::State::Running(running), .. }) => {
@@ -365,7 +365,7 @@ impl AgentLoop {
                     "cannot restore the container's network"
                 );
             }
-            // Others get theirs when they start.
+            // Containers that are not running get their socket when they start.
             if matches!(container.state, executor::State::Running(_))
                 && let Err(error) = self.runner.sockets.open(&self.runner.executor, &container).await
             {

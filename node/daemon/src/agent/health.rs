@@ -22,7 +22,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Probes that may start at the same time; more would delay each other.
+/// The maximum number of probes that start concurrently; more would delay each other.
 const STARTING_PROBES_MAX: usize = 16;
 /// After this time, a pending probe no longer counts as starting.
 const PROBE_START_WINDOW: Duration = Duration::from_secs(1);
@@ -104,7 +104,7 @@ pub struct HealthCheckers {
 }
 
 impl HealthCheckers {
-    /// No checks yet. Their results are sent to `found`.
+    /// Starts without any checks. Results are sent to `found`.
     pub fn new(
         executor: Arc<Executor>,
         found: mpsc::Sender<(TaskId, Observation)>,
@@ -114,7 +114,7 @@ impl HealthCheckers {
         Self { executor, found, start_permits, logs, by_task: BTreeMap::new() }
     }
 
-    /// Starts the checks of a running container by its labels, unless they run already.
+    /// Starts the checks defined in a running container's labels, unless they are already running.
     pub fn begin(&mut self, task: TaskId, labels: &BTreeMap<String, String>, running: &Running) {
         if self.by_task.contains_key(&task) {
             return;
@@ -196,7 +196,7 @@ struct ProbeResult {
 impl Checker {
     async fn health(self, check: HealthCheck, started_at: Timestamp) {
         let now = self.clock.now();
-        // A start in the future was recorded before the machine's clock was corrected.
+        // A start time in the future was recorded before the machine's clock was corrected.
         let mut monitor = Monitor::new(check.clone(), started_at.min(now), now);
         let mut has_startup_failure = false;
         loop {

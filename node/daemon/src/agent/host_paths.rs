@@ -19,7 +19,7 @@ pub async fn await_paths(paths: Vec<PathBuf>, progress: Progress<'_>) {
     }
 }
 
-/// Creates a directory for a bind mount, unless something is there.
+/// Creates a directory for a bind mount, unless the path already exists.
 pub async fn create(path: String) -> Result<()> {
     let missing = path.clone();
     let create = move || if std::fs::exists(&missing)? { Ok(()) } else { std::fs::create_dir_all(&missing) };

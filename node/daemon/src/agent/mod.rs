@@ -92,13 +92,13 @@ pub use session::MemberStatus;
 /// A message from the session to the agent.
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum SessionMessage {
-    /// The tasks and networks that this node should hold.
+    /// The tasks and networks assigned to this node.
     Assignment(pb::Assignment),
     /// Changes to the assignment.
     Difference(pb::AssignmentDifference),
     /// A chunk of a payload that the next assignment needs.
     Payload(pb::PayloadPiece),
-    /// The leader has confirmed a heartbeat that was sent at this time, by [`boot_ms`].
+    /// The leader has acknowledged the heartbeat that was sent at this [`boot_ms`] timestamp.
     Confirmed(Timestamp),
     /// The overlay's table.
     Table(pb::Table),
@@ -168,7 +168,7 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Starts the overlay, finds the containers that run already, and looks for the leader.
+    /// Starts the overlay, adopts the existing containers, and begins leader discovery.
     pub async fn start(settings: Settings) -> Result<Self> {
         let Settings { host_services, node, identity, credentials, dialer, member_status, stop, tracker } =
             settings;
@@ -293,7 +293,7 @@ impl Agent {
         agent.finish_evictions();
         let runner = agent.runner.clone();
         tracker.spawn(async move {
-            // A daemon that was killed may have left some.
+            // A daemon that was killed may have left anonymous volumes behind.
             if let Err(error) = runner.remove_anonymous_volumes(None).await {
                 tracing::warn!(
                     error = format!("{error:#}"),
@@ -409,8 +409,8 @@ impl Agent {
         Ok(())
     }
 
-    /// How long a manager has been unreachable from this node; `None` if the last connection attempt
-    /// succeeded, or there was none.
+    /// How long a manager has been unreachable from this node; `None` if the last connection attempt succeeded, or if
+    /// none was made.
     pub fn missing_for(&self, node: &str) -> Option<Duration> {
         let managers = self.managers.lock().unwrap_or_else(PoisonError::into_inner);
         managers.missing.get(node).copied().flatten().map(|since| since.elapsed())
@@ -453,7 +453,7 @@ impl Agent {
         self.outbox.host(report);
     }
 
-    /// Why a manager has rejected this node, until one accepts it.
+    /// The reason why a manager rejected this node. Cleared when a manager accepts it.
     pub fn rejection(&self) -> Option<String> {
         self.managers.lock().unwrap_or_else(PoisonError::into_inner).rejection.clone()
     }
@@ -575,7 +575,7 @@ struct AgentLoop {
     runner: TaskRunner,
     outbox: Outbox,
     orders: watch::Sender<AssignedRole>,
-    /// The step under way for each task, with its generation: results of earlier steps are ignored.
+    /// The step in progress for each task, with its generation. Results of earlier steps are ignored.
     steps: BTreeMap<TaskId, (u64, AbortHandle)>,
     done: mpsc::Sender<(TaskId, u64, Observation)>,
     /// Observations that are not the result of a step.

@@ -39,7 +39,7 @@ const PROBES_PER_ROUND: u32 = 5;
 const ROUNDS: u32 = 10;
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// The default stop grace period. A leader of an earlier version forwards the request without one.
+/// The default stop grace period, used when an older leader forwards the request without one.
 const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(10);
 
 /// How many output chunks may be queued for a slow network; each is at most 32 KiB.
@@ -200,7 +200,7 @@ impl pb::agent_server::Agent for NodeApi {
                 counts.asked += PROBES_PER_ROUND;
                 counts.answered +=
                     replies.iter().map(|response| u32::from(*response == Ok(true))).sum::<u32>();
-                // A peer that answers none of the first probes gets no more.
+                // Stop probing a peer that responds to none of the first probes.
                 if counts.answered == 0 {
                     break;
                 }
@@ -291,8 +291,8 @@ impl pb::agent_server::Agent for NodeApi {
 /// Probe counts for a peer.
 #[derive(Clone, Copy, Default)]
 struct ProbeCounts {
-    /// Packets sent to the peer before the measurement, and how many of them were lost: perhaps long ago,
-    /// during an outage.
+    /// Packets sent to the peer before this measurement, and how many of them were lost. Those losses may date from
+    /// an old outage.
     sent: u64,
     lost: u64,
     asked: u32,
@@ -342,7 +342,7 @@ fn process(process: rswarm_containers::executor::Process) -> pb::TaskProcess {
 }
 
 async fn kill(executor: &Executor, id: &str, signal: i32) -> Result<(), Status> {
-    // A leader of an earlier version passes the request on without its signal.
+    // An older leader forwards the request without its signal.
     if signal == 0 {
         return Err(Status::unimplemented("the leader runs a different version that cannot forward signals"));
     }

@@ -18,7 +18,7 @@ pub struct Payloads {
 }
 
 impl Payloads {
-    /// The payloads in the run directory. Those that an earlier daemon has left stay until the next assignment.
+    /// Opens the payload store in the run directory. Payloads from a previous daemon stay until the next assignment.
     pub fn new(run_dir: &Path) -> Self {
         let directory = MemoryDirectory::new(run_dir.join("payloads"));
         let mut held = BTreeSet::new();
@@ -27,7 +27,7 @@ impl Payloads {
                 Ok(id) => {
                     held.insert(id);
                 }
-                // An earlier daemon has not received all of it.
+                // A previous daemon received only part of this payload.
                 Err(_) => remove(&directory, &name),
             }
         }
@@ -44,7 +44,7 @@ impl Payloads {
             false => self.directory.write(&new, &chunk.bytes, Access::ROOT),
         };
         written.context("cannot store a payload in memory")?;
-        // From now on, it is removed with the others.
+        // Track even a partial payload, so that `keep` removes it.
         held.insert(id);
         if !chunk.more {
             std::fs::rename(self.directory.path(new), self.directory.path(id.to_string()))?;
@@ -52,7 +52,7 @@ impl Payloads {
         Ok(())
     }
 
-    /// Removes all payloads but these.
+    /// Removes all payloads except the `needed` ones.
     pub fn keep(&self, needed: &BTreeSet<PayloadId>) {
         self.held().retain(|id| {
             let is_needed = needed.contains(id);
@@ -74,7 +74,7 @@ impl Payloads {
         Ok(OpenPayloads(opened))
     }
 
-    /// A certificate or another text for this node's gateway.
+    /// Reads a certificate or another text file for this node's gateway.
     pub fn gateway_file(&self, id: PayloadId) -> Option<String> {
         let read =
             self.open(std::iter::once((id, "a gateway file".to_owned()))).and_then(|open| open.read(id));

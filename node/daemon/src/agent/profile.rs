@@ -10,7 +10,7 @@ use rswarm_control::model::{
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
-/// The limit of processes and threads for a task whose spec sets none, on a machine that allows twice as many.
+/// The PID limit for a task whose spec sets none, provided that the machine allows at least twice as many.
 const PIDS_DEFAULT: u64 = 32_768;
 /// The address of the embedded DNS server inside containers.
 const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
@@ -68,7 +68,7 @@ fn inherit_dns(dns: &mut DnsConfig, resolv_conf: &str) {
     }
 }
 
-/// The settings of a container's log. The managers have checked the options, perhaps in another version, so
+/// A container's log options. The managers have already validated them, though possibly in another version, so
 /// values are only clamped here.
 fn log(spec: &LogDriver) -> LogOptions {
     let option = |name: &str| spec.options.get(name);
@@ -140,7 +140,7 @@ pub fn limits(resources: &TaskResources) -> Result<Limits> {
     })
 }
 
-/// The default PID limit leaves half of what the machine allows to others, so that a fork bomb cannot take it down.
+/// The default PID limit: at most half of the machine's limit, so that a fork bomb cannot take the machine down.
 fn default_pids(machine_max: u64) -> u64 {
     if machine_max == 0 { PIDS_DEFAULT } else { PIDS_DEFAULT.min(machine_max / 2) }
 }

@@ -1,5 +1,5 @@
-//! The agent's restart after a panic: like a new daemon, it starts from the containers that run here, and has
-//! the leader send the whole assignment again. Containers are not touched meanwhile.
+//! Restarts the agent after a panic. Like a new daemon, it rebuilds its state from the existing containers, and makes
+//! the leader resend the full assignment. Containers are left untouched in the meantime.
 
 use super::{AgentLoop, Inbox, seen, task_runner};
 use rswarm_control::assignment::Assignment;

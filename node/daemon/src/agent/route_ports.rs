@@ -1,5 +1,5 @@
-//! The ports of containers that matter to HTTP routes: the one that the image exposes, and those that routes lead to and
-//! nothing listens on. Sockets are read from `/proc`, so applications see no connections from this check.
+//! Container ports for HTTP routes: finds the port that the image exposes, and route target ports that have no
+//! listener. Sockets are read from `/proc`, so applications see no connections from this check.
 
 use super::session::Outbox;
 use super::task_runner::{TaskRunner, container_id, image_lease};
@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The label of a container with the default port of its routes: 80 if the image exposes that, or else its lowest TCP
-/// port, or else 0.
+/// The container label that holds the default port for routes: 80 if the image exposes it, otherwise the lowest exposed
+/// TCP port, or 0 if there is none.
 const EXPOSED_LABEL: &str = "rswarm.exposed-port";
 /// A port is reported when it is closed in two polls in a row.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -92,7 +92,7 @@ async fn listening_ports(executor: &Executor, task: TaskId) -> Option<BTreeSet<u
     tokio::task::spawn_blocking(read).await.ok()?
 }
 
-/// The ports in `/proc/net/tcp` or `tcp6` on which something listens beyond loopback. The kernel lists listeners first.
+/// The ports in `/proc/net/tcp` or `tcp6` that have a non-loopback listener. The kernel lists listeners first.
 fn listeners(table: impl BufRead) -> BTreeSet<u16> {
     let sockets = table.lines().map_while(Result::ok).skip(1).map_while(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();

@@ -23,31 +23,31 @@ use tokio::time::MissedTickBehavior;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-/// The interval of heartbeats, unless the leader of a large cluster asks for a longer one.
+/// The heartbeat interval, unless the leader of a large cluster requests a longer one.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
-/// The longest interval that a leader asks for.
+/// The longest interval that a leader may request.
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// A node that sends other messages still sends a heartbeat after this time, to get a response.
 const HEARTBEAT_DELAY_MAX: Duration = Duration::from_millis(500);
-/// Heartbeats that are remembered until a leader confirms them: enough for some seconds.
+/// The maximum number of unacknowledged heartbeats tracked: several seconds' worth.
 const UNCONFIRMED_MAX: usize = 64;
 /// If the leader sends nothing for this long, or for four heartbeats if that is longer, the session is closed
 /// and leader discovery starts again.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The timeout for opening a session: initially, and after several managers have failed to respond.
 const CONNECT_TIMEOUT: std::ops::Range<Duration> = Duration::from_millis(500)..Duration::from_millis(2000);
-/// How long a manager that has failed is avoided if there are others. They may name it as the leader for that
-/// long.
+/// How long a manager is avoided after a failure, if there are others. The others may still report it as the leader
+/// during that time.
 const FAILED_MANAGER_COOLDOWN: Duration = Duration::from_millis(1500);
 /// If sessions are superseded this often within this time, another daemon has this node's identity.
 const SUPERSEDED_LIMIT: (usize, Duration) = (5, Duration::from_secs(60));
-/// The pause between two attempts, which doubles.
+/// The bounds of the exponential backoff between attempts.
 const BACKOFF: std::ops::Range<Duration> = Duration::from_millis(50)..Duration::from_millis(500);
 
-/// The errors with which a manager that was reached rejects a session.
+/// The status codes with which a reachable manager rejects a session.
 const REJECTIONS: [tonic::Code; 2] = [tonic::Code::FailedPrecondition, tonic::Code::InvalidArgument];
 
-/// Messages for the leader: the latest report of each task, until the managers have forgotten the task.
+/// Outgoing messages for the leader. Each task's latest report is retained until the managers delete the task.
 #[derive(Clone, Default)]
 pub struct Outbox {
     reports: Arc<Mutex<Reports>>,
@@ -57,7 +57,7 @@ pub struct Outbox {
 #[derive(Default)]
 struct Reports {
     latest: BTreeMap<TaskId, pb::TaskReport>,
-    /// The closed ports that each report gets.
+    /// The closed ports to include in each task's report.
     closed_ports: BTreeMap<TaskId, Vec<u32>>,
     unsent: BTreeSet<TaskId>,
     /// The generation of the applied table, until it is sent.
@@ -105,7 +105,7 @@ impl Outbox {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner).latest.get(&task).cloned()
     }
 
-    /// Drops the reports of tasks that the managers have forgotten.
+    /// Drops the reports of tasks that the managers have deleted.
     pub fn keep(&self, known: impl Fn(&TaskId) -> bool) {
         let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
         reports.latest.retain(|task, _| known(task));
@@ -169,7 +169,7 @@ impl Outbox {
         let taken = reports.taken.take().map(Up::Taken);
         let missed = reports.missed.take().map(Up::Missed);
         let papers = reports.papers.take().map(Up::Papers);
-        // Volumes first: a client that learns that a task runs may look for its files.
+        // Volumes go first, because a client that sees a running task may look for its volumes.
         let volumes = reports.volumes.as_mut().and_then(|(names, was_sent)| {
             let is_unsent = !std::mem::replace(was_sent, true);
             is_unsent.then(|| Up::Volumes(names.clone()))
@@ -181,7 +181,7 @@ impl Outbox {
     }
 }
 
-/// The managers, as far as this node knows them.
+/// This node's view of the managers.
 #[derive(Default)]
 pub struct Managers {
     /// All managers.
@@ -195,7 +195,7 @@ pub struct Managers {
     pub missing: BTreeMap<String, Option<Instant>>,
     /// Managers whose certificate was not signed by a trusted root CA when this node last connected to them.
     pub untrusted: BTreeSet<String>,
-    /// Why a manager has rejected this node's last session, until one accepts it.
+    /// The reason why a manager rejected this node's last session. Cleared when a manager accepts one.
     pub rejection: Option<String>,
 }
 

@@ -29,7 +29,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The service, dependencies and grace period of each task.
 type StoredPlan = BTreeMap<String, (String, Vec<String>, Duration)>;
 
-/// The notice that new sessions give to the leader.
+/// The flags that a new session announces to the leader.
 #[derive(Default)]
 pub(super) struct Announcements {
     /// The machine is shutting down.
@@ -161,7 +161,7 @@ pub fn running(executor: &Executor) -> BTreeSet<TaskId> {
     running.filter_map(|container| task_runner::task_of(&container.id)).collect()
 }
 
-/// A full disk must not keep a task from stopping, so a failure is only logged.
+/// Marks a task as evicted. A failure is only logged, because a full disk must not keep the task from stopping.
 pub(super) async fn mark_evicted(executor: &Executor, task: TaskId) {
     match executor.mark_evicted(&task_runner::container_id(task)).await {
         Ok(()) | Err(executor::Error::Unknown(_)) => {}

@@ -130,7 +130,7 @@ pub struct Terminal(AsyncFd<OwnedFd>);
 impl Terminal {
     pub fn new(master: OwnedFd) -> io::Result<Self> {
         rustix::io::ioctl_fionbio(&master, true)?;
-        // SAFETY: it is open for as long as this owns it, and nothing here replaces it.
+        // SAFETY: the descriptor stays open for as long as this value owns it, and nothing here replaces it.
         Ok(Self(unsafe { AsyncFd::register(master) }?))
     }
 

@@ -52,7 +52,7 @@ pub fn translate(
         let mut names: BTreeMap<Ipv4Addr, Vec<String>> = BTreeMap::new();
         let mut service_names: BTreeMap<ServiceId, Arc<str>> = BTreeMap::new();
         for service in &entry.services {
-            // A table that an earlier version has made has no names.
+            // Tables from older versions contain no names.
             let is_unnamed =
                 |it: &&told::Backend| entry.routes.get(&it.address).is_some_and(|to| to.names.is_empty());
             for told::Backend { address, slot, .. } in service.backends.iter().filter(is_unnamed) {

@@ -1,6 +1,6 @@
-//! The last overlay table, in a file, for the time between a restart and the first contact with the leader.
-//! The table may be large and change often, so there is a pause between two writes. A power cut may lose the
-//! file, but then no container survives that would need it.
+//! Caches the latest overlay table in a file, for use between a restart and the first contact with the leader.
+//! The table may be large and change often, so writes are throttled. A power failure may lose the file, but it also
+//! kills all containers that would need it.
 
 use anyhow::Result;
 use prost::Message;
@@ -12,9 +12,9 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// The longest pause between two writes.
+/// The maximum delay between writes.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The pause as a multiple of the time that the last write took.
+/// The delay between writes, as a multiple of the last write's duration.
 const PAUSE_FACTOR: u32 = 10;
 
 /// The current table, and its file.
@@ -22,19 +22,19 @@ pub(super) struct TableCache {
     path: PathBuf,
     /// A table that is not in the file yet, with its generation.
     unsaved: Option<(Table, u64)>,
-    /// A write in the background; it returns the time it took.
+    /// The background write in progress, which returns its duration.
     writing: Option<JoinHandle<Duration>>,
     /// The earliest time for the next write.
     from: Instant,
 }
 
 impl TableCache {
-    /// No table yet.
+    /// Creates a cache with nothing to write.
     pub(super) fn new(path: PathBuf) -> Self {
         Self { path, unsaved: None, writing: None, from: Instant::now() }
     }
 
-    /// The table in the file.
+    /// Reads the cached table from the file.
     pub(super) async fn last(&self) -> Option<Table> {
         let bytes = tokio::fs::read(&self.path).await.ok()?;
         let read = || -> Result<Table> { Ok(pb::Table::decode(bytes.as_slice())?.try_into()?) };
@@ -42,12 +42,12 @@ impl TableCache {
         table.inspect_err(|error| tracing::warn!(%error, "cannot read the cached overlay table")).ok()
     }
 
-    /// Takes a new table that is to be written.
+    /// Queues a new table for writing.
     pub(super) fn note(&mut self, table: Table, generation: u64) {
         self.unsaved = Some((table, generation));
     }
 
-    /// Waits until there is a table to write and the pause is over.
+    /// Waits until there is a table to write and the delay has elapsed.
     pub(super) async fn due(&mut self) {
         if self.unsaved.is_none() {
             std::future::pending().await

@@ -114,8 +114,8 @@ impl Tables {
             }
             Err(DeltaError::Unreadable { had, error }) => {
                 tracing::error!(%error, "cannot decode the table from the leader");
-                // If a full directory cannot be decoded, another would be no better. It is requested when
-                // the next delta does not apply.
+                // If a full directory cannot be decoded, resending it would not help. A resync is requested when
+                // the next delta fails to apply.
                 if message.follows != 0 {
                     self.outbox.missed(had);
                 }
@@ -166,7 +166,7 @@ impl Tables {
         }
     }
 
-    /// Waits until the table is to be written to the file.
+    /// Waits until the next write of the cache file is due.
     pub(super) async fn due(&mut self) {
         self.cache.due().await;
     }
@@ -201,7 +201,7 @@ mod tests {
     use rswarm_proto::v1::from_node::What as Up;
     use std::cell::{Cell, RefCell};
 
-    /// An overlay that accepts tables or refuses them, and the generations that it was given.
+    /// A fake overlay that accepts or rejects tables, and records the generations that it receives.
     struct Fake(Cell<bool>, RefCell<Vec<u64>>);
 
     impl TableSink for Fake {
@@ -305,14 +305,14 @@ mod tests {
         for generation in 1..100 {
             tables.news(&news(generation, generation + 1));
         }
-        // An edition that does not fit does not discard the tables before it.
+        // A delta that cannot be applied does not discard the earlier tables.
         tables.news(&news(7, 500));
         tables.apply_pending(&overlay).await;
         assert_eq!(*overlay.1.borrow(), [100]);
         assert_eq!(outbox.take(), [Up::Taken(100), Up::Missed(100)]);
         tables.apply_pending(&overlay).await;
         assert_eq!(*overlay.1.borrow(), [100], "once");
-        // Leaders of earlier versions send whole tables.
+        // Older leaders send full tables.
         tables.news(&news(0, 101));
         tables.table(pb::Table { generation: 102, ..pb::Table::default() });
         tables.apply_pending(&overlay).await;

@@ -31,7 +31,7 @@ pub fn image_lease(container: &str) -> String {
     format!("task-{container}")
 }
 
-/// The services with which steps are carried out.
+/// Executes task steps, using this node's services.
 #[derive(Clone)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub struct TaskRunner {
@@ -46,7 +46,7 @@ pub struct TaskRunner {
     pub overlay: Overlay,
     /// This node's id, which is passed on to containers.
     pub node: String,
-    /// This node's address, which containers may know by a name.
+    /// This node's address, which containers may reach through an `/etc/hosts` entry.
     pub address: IpAddr,
     /// The directories of CDI files, which define devices.
     pub cdi_spec_dirs: Vec<PathBuf>,
@@ -77,8 +77,7 @@ pub fn task_of(container: &str) -> Option<TaskId> {
 }
 
 impl TaskRunner {
-    /// Gets the image, joins the networks, and creates the container. If the container exists already,
-    /// nothing is done.
+    /// Pulls the image, joins the networks, and creates the container. Does nothing if the container already exists.
     ///
     /// `attachments` are the task's networks, with its address in each.
     pub async fn prepare(
@@ -97,7 +96,7 @@ impl TaskRunner {
                 task.spec.containers.len()
             );
         };
-        // An update may remove them from the assignment while the image is being pulled.
+        // Open the payloads first: an update may remove them from the assignment during the pull.
         let payloads = self.payloads_of(task)?;
         let image = self.pull(&spec.image, spec.image_digest.as_deref(), task.credential).await?;
         let (store, holder, held) = (self.images.clone(), image_lease(&id), image.clone());
@@ -153,8 +152,8 @@ impl TaskRunner {
         made
     }
 
-    /// Starts the task's container. The spec may have changed since the container was made, and a restart of the
-    /// machine has removed its secrets and configs; so it first gets those that are `assigned`.
+    /// Starts the task's container, after refreshing its secrets and configs from `assigned`: the spec may have changed
+    /// since the container was created, and a reboot removes those files.
     pub async fn start(
         &self,
         task: TaskId,
@@ -189,7 +188,7 @@ impl TaskRunner {
         // Volumes on other file systems are mounted on the node only until the container has its own mounts.
         let mounted = Mounted::mount(&self.volumes, &id, names, progress).await?;
         let (executor, volumes) = (self.executor.clone(), self.volumes.clone());
-        // In a task of its own: an unmount in the middle of the start would give the container an empty directory.
+        // Spawned to avoid cancellation: an unmount during the start would give the container an empty directory.
         let started = crate::background::spawn(async move {
             let started = executor.start(&id).await;
             drop(permits);
@@ -204,7 +203,7 @@ impl TaskRunner {
     /// Changes the resource limits, secrets and configs of a running container.
     pub async fn retune(&self, task: &AssignedTask) -> Result<()> {
         let changed = self.change_files(task).await;
-        // Files that cannot be changed leave the limits alone.
+        // The limits are updated even if the files could not be changed.
         let limits = limits(task, &|_| ()).await?;
         self.executor.update(&container_id(task.id), limits).await?;
         changed
@@ -266,7 +265,7 @@ impl TaskRunner {
         Ok(removed.await.context("the volume store has panicked")??)
     }
 
-    /// The image, pulled if this machine does not have it yet.
+    /// Returns the image, pulling it if this machine does not have it yet.
     pub async fn pull(
         &self,
         image: &str,
@@ -334,7 +333,7 @@ impl TaskRunner {
         Ok(request)
     }
 
-    /// Adds the CDI devices that the task asks for.
+    /// Adds the CDI devices that the task requests.
     async fn devices(
         &self,
         task: &AssignedTask,
@@ -383,7 +382,7 @@ impl TaskRunner {
             let name = name.or_else(|| is_persistent.then(|| volume::slot_name(prefix, target)));
             let mut permit = None;
             if let Some(name) = &name {
-                // An administrator may have mounted something there, and the store's lock must not wait for it.
+                // A file system that an administrator has mounted there may hang, and must not block the store's lock.
                 await_paths(vec![volumes.data_path(name)?], progress).await;
                 permit = Some(self.copies.permit(name, task.storage.current.contains(name), progress).await?);
                 if *read_only && self.copies.is_elsewhere(name) {
@@ -420,7 +419,7 @@ impl TaskRunner {
             request.mounts.push(executor::Mount::Bind { source, target, readonly });
             holds.push(hold);
         }
-        // A mount would hide those beneath its target that were made before it.
+        // Mount parents first, because a mount hides earlier mounts beneath its target.
         request.mounts.sort_by_key(|mount| Path::new(mount.target()).components().count());
         Ok(holds)
     }
@@ -545,7 +544,7 @@ fn declared_volumes(
     Ok(declared.into_iter().map(Mount::anonymous).collect())
 }
 
-/// The mount for the executor. None for a volume, which is made and mounted elsewhere.
+/// Converts a mount for the executor. Returns `None` for a volume, which is created and mounted elsewhere.
 fn mount(mount: &Mount, placeholders: &Placeholders<'_>) -> Option<executor::Mount> {
     Some(match mount {
         Mount::Volume { .. } => return None,

@@ -1,4 +1,4 @@
-//! Gives a task the files that its deployment has uploaded.
+//! Provides a task with the files that were uploaded for its deployment.
 
 use super::host_paths::Progress;
 use super::task_runner::TaskRunner;
@@ -11,9 +11,9 @@ use rswarm_control::worker::WAITING_FOR;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How long a task waits for its files before its status says so.
+/// How long a task waits for its files before its status reports the wait.
 const WAIT_NOTICE: Duration = Duration::from_secs(2);
-/// The pauses between attempts to fetch files. They outlast an election.
+/// The delays between attempts to fetch files. Together they outlast a leader election.
 const RETRIES: [Duration; 3] = [Duration::from_millis(500), Duration::from_secs(2), Duration::from_secs(5)];
 
 impl TaskRunner {
@@ -27,8 +27,8 @@ impl TaskRunner {
             .await
     }
 
-    /// Fetches an upload for a volume with its files at `data`, and returns the source for the mount. The merge waits for
-    /// the start, when the slot's previous task has stopped; only a single file has to exist before.
+    /// Fetches an upload for the volume whose files are at `data`, and returns the mount source. The merge is deferred
+    /// to the start, when the slot's previous task has stopped; only a single-file upload must exist before then.
     pub(super) async fn prepare_merge(
         &self,
         task: &AssignedTask,
@@ -101,13 +101,13 @@ impl TaskRunner {
     }
 }
 
-/// A merge that is due.
+/// A pending merge.
 enum Pending {
     First,
     Later,
 }
 
-/// The path to mount for an upload in `directory`. A link there would lead to a file of the node.
+/// The path to mount for an upload in `directory`. Rejects a symlink, which would resolve to a file on the host.
 async fn mount_source(directory: PathBuf, upload: &Upload) -> Result<PathBuf> {
     if !upload.is_file {
         return Ok(directory);

@@ -1,11 +1,11 @@
-//! Which containers have which volumes.
+//! Tracks which containers use which volumes.
 
 use rswarm_containers::executor::Container;
 use rswarm_containers::volume::{LABEL, Volumes};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The prefix of a container's labels for volumes that it reads although their data is on another node.
+/// The prefix of the container labels for volumes that the container reads although their data is on another node.
 pub(super) const PLACEHOLDER_LABEL: &str = "rswarm.placeholder.";
 
 /// The volumes of a container, by name.

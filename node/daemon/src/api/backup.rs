@@ -47,7 +47,7 @@ pub(super) async fn back_up(daemon: &Daemon, request: pb::BackupRequest) -> Resu
     let header =
         BackupHeader { made_at_ms: clock::now().0, passphrase: request.passphrase, ..Default::default() };
     let (sender, receiver) = mpsc::channel(4);
-    // Ends with the backup, or when the client disconnects.
+    // Runs until the backup is complete or the client disconnects.
     crate::background::spawn_blocking(move || {
         let mut out = io::BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(sender.clone()));
         let written = backup::write(&state, header, &key, &mut out).and_then(|()| out.flush());

@@ -1,4 +1,4 @@
-//! Handles requests about the containers of this machine, without asking the managers.
+//! Handles requests about this machine's containers, without contacting the managers.
 
 use super::hidden;
 use crate::agent::containers;

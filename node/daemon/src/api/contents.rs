@@ -50,7 +50,7 @@ impl Control {
         if !repeated {
             return Ok(response);
         }
-        // The first attempt made the change, and its client still has to wait for the services.
+        // This is a retry: the first attempt made the change, but the client still has to wait for the services.
         let services = if has_bytes { up_to_date(&after, content) } else { Vec::new() };
         Ok(pb::UpdateContentResponse { changed: true, services, ..response })
     }

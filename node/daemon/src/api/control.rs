@@ -124,7 +124,7 @@ impl Control {
         self.commit(request_id, operation).await.map(|(answer, state, _)| (answer, state))
     }
 
-    /// As [`admit`](Self::admit), with the request's log entry. The state may be later than that.
+    /// Like [`admit`](Self::admit), but also returns the request's log entry. The state may be newer than that entry.
     pub(super) async fn commit(
         &self,
         request_id: Option<RequestId>,

@@ -12,10 +12,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tonic::Status;
 
-/// Clocks that differ by more than this are reported, in milliseconds: certificates and events depend on
-/// them.
+/// Clock skew above this many milliseconds is reported, because certificates and events depend on the clock.
 const CLOCK_SKEW_MAX_MS: u64 = 2000;
-/// A higher share of lost packets is reported, in thousandths.
+/// Packet loss above this rate is reported, in parts per thousand.
 const LOSS_PER_MILLE: u64 = 5;
 /// Fewer lost packets are ignored: a check sends only about a hundred, and a busy machine may drop one.
 const LOST_MIN: u64 = 3;

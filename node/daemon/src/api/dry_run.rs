@@ -1,4 +1,4 @@
-//! Dry runs of requests, and plans that are applied if their outcome is still the same.
+//! Dry runs of requests, and saved plans, which are applied only if their outcome has not changed.
 
 use super::control::{self, Control, refused};
 use super::insight::DecisionInputs;
@@ -111,8 +111,8 @@ impl Control {
         Ok(response)
     }
 
-    /// Replaces names in a request by image digests and object ids, so that a plan still means the same when
-    /// it is applied later.
+    /// Resolves the names in a request to image digests and object IDs, so that a plan keeps its meaning when it is
+    /// applied later.
     async fn resolve(
         &self,
         origin_node: &str,
@@ -172,7 +172,7 @@ impl Control {
                 update.version = 0;
                 Ok(Vec::new())
             }
-            // These name no objects.
+            // These requests refer to no objects by name.
             Some(What::Rebalance(_) | What::RemoveSet(_)) => Ok(Vec::new()),
             Some(What::UpdateNode(update)) => {
                 update.version = 0;

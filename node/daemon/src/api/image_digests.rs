@@ -58,7 +58,7 @@ impl Control {
         let mut resolution = ResolvedImages::default();
         let has_chosen_platforms = spec.has_chosen_platforms();
         let task = Arc::make_mut(&mut spec.task);
-        // A node must be able to run all containers of a task; the platforms of the first one stand for all.
+        // A node must be able to run all containers of a task; the first container's platforms are used for all.
         let mut platforms = None;
         for (index, container) in task.containers.iter_mut().enumerate() {
             let same = before.and_then(|before| before.task.containers.get(index));
@@ -223,7 +223,7 @@ impl Control {
         }
     }
 
-    /// The image that a manager has under a name. Workers are not asked, because they are not trusted to
+    /// Looks up a name in a manager's local image store. Workers are not queried, because they are not trusted to
     /// resolve names.
     async fn held(&self, origin_node: &str, manager: &Node, name: &str) -> Option<LocalImage> {
         let node = manager.id.to_string();

@@ -124,7 +124,7 @@ pub type ImageChunks = Stream<pb::ImageChunk>;
 pub fn save(host_services: &HostServices, names: Vec<String>) -> ImageChunks {
     let store = host_services.images.clone();
     let (sender, receiver) = mpsc::channel(4);
-    // Ends with the archive, or when the client disconnects.
+    // Runs until the archive is complete or the client disconnects.
     crate::background::spawn_blocking(move || {
         let out = std::io::BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(sender.clone()));
         if let Err(error) = store.save(&names, out) {
@@ -154,7 +154,7 @@ impl std::io::Write for ChunkWriter {
     }
 }
 
-/// Pulls an image, and reports the progress. The last step has the digest.
+/// Pulls an image and streams the progress. The last message carries the digest.
 pub fn pull(host_services: &HostServices, request: &pb::PullImageRequest) -> Result<Steps> {
     let reference: Reference = request.reference.parse()?;
     let platform = match &*request.platform {
@@ -167,7 +167,7 @@ pub fn pull(host_services: &HostServices, request: &pb::PullImageRequest) -> Res
     crate::background::spawn(async move {
         let existing = host_services.images.resolve(&reference.to_string()).ok();
         let (sizes, steps) = (Mutex::new(BTreeMap::new()), sender.clone());
-        // A client that reads slowly misses steps, but not the last one.
+        // A slow client misses progress updates, but never the last one.
         let report = |progress| {
             for step in to_progress(progress, &sizes, &PULL) {
                 let _ = steps.try_send(Ok(step));
@@ -192,8 +192,8 @@ pub fn pull(host_services: &HostServices, request: &pb::PullImageRequest) -> Res
     Ok(streamed(receiver))
 }
 
-/// Pushes an image to its registry, and reports the progress. The last step has the digest, and the
-/// manifest's size as total.
+/// Pushes an image to its registry and streams the progress. The last message carries the digest, and the manifest's
+/// size as the total.
 pub fn push(host_services: &HostServices, request: &pb::PushImageRequest) -> Result<Steps> {
     let reference: Reference = request.reference.parse()?;
     let registries = registries(host_services, &reference, &request.credentials)?;
@@ -351,7 +351,7 @@ pub async fn logout(host_services: &HostServices, request: pb::LogoutRequest) ->
     .await
 }
 
-/// Runs blocking work on the disk outside the async threads.
+/// Runs disk I/O on a blocking thread.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     crate::background::spawn_blocking(work).await.context("the image store has panicked")?
 }

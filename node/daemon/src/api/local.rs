@@ -40,7 +40,7 @@ impl Local {
         &self.daemon.host_services
     }
 
-    /// Fails if this machine is in a cluster already.
+    /// Fails if this machine is already in a cluster.
     pub(super) fn inactive(&self) -> Result<()> {
         match self.daemon.membership() {
             Membership::Inactive => Ok(()),
@@ -93,7 +93,7 @@ impl pb::local_server::Local for Local {
         &self,
         _: Request<pb::PrepareShutdownRequest>,
     ) -> Reply<pb::PrepareShutdownResponse> {
-        // In a task of its own, so that it finishes even if the client is killed.
+        // Spawned, so that it finishes even if the client is killed.
         let daemon = self.daemon.clone();
         let prepared = crate::background::spawn(async move { crate::shutdown::prepare(&daemon).await }).await;
         let stopped = prepared.context("the shutdown has panicked").flatten().map_err(failed)?;
@@ -106,7 +106,7 @@ impl pb::local_server::Local for Local {
             // A port may have failed to open a moment ago. A busy overlay must not hold up the status.
             let _ = tokio::time::timeout(Duration::from_millis(200), member.check_networking()).await;
         }
-        // In a large cluster it takes a while to find out what the loss of each node would cause.
+        // In a large cluster, computing the impact of each node's failure takes a while.
         let daemon = self.daemon.clone();
         let response = crate::background::spawn_blocking(move || status(&daemon, request)).await;
         response

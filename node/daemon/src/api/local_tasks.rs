@@ -1,4 +1,4 @@
-//! The tasks that really run on this node. Without a leader, the replicated state does not learn of containers that exit.
+//! The tasks actually running on this node. Without a leader, container exits are not recorded in the replicated state.
 
 use crate::member::Member;
 use rswarm_containers::executor::State as ContainerState;

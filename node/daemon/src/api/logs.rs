@@ -28,7 +28,7 @@ pub enum LogTarget {
     Task(TaskId),
 }
 
-/// The log lines that a client gets.
+/// The logs to send to a client.
 #[derive(Clone, Copy)]
 pub struct LogSelection {
     /// The tasks that the client has named.

@@ -1,4 +1,4 @@
-//! The control port of a member, at which other nodes call it.
+//! A member's control port, which serves RPCs from other nodes.
 
 use crate::blobs::Blobs;
 use crate::identity::tls;

@@ -11,8 +11,8 @@ use rswarm_control::problems::{self, Kind, Problem, Problems, Severity, Subject}
 use rswarm_control::time::Timestamp;
 use rswarm_proto::v1 as pb;
 
-/// All problems, worst first. `messages` are messages about this node's own membership, worst first; `leaderless` is
-/// the time since which it has had no leader.
+/// All problems, worst first. `messages` describe this node's own membership, worst first; `leaderless` is the time
+/// at which it lost the leader.
 pub(super) fn found(member: &Member, messages: &[String], leaderless: Option<Timestamp>) -> Problems {
     let me = || Subject::Node(crate::machine::hostname(), member.node);
     let mut all: Vec<Problem> = supervisor::panics().iter().map(|panic| panic_problem(me(), panic)).collect();
@@ -24,7 +24,7 @@ pub(super) fn found(member: &Member, messages: &[String], leaderless: Option<Tim
         all.extend(problems::own_certificates(&usable, clock::now()));
         all.extend(unusable.iter().map(|(secret, reason)| problems::unusable_certificate(secret, reason)));
         all.extend(problems::routes(&state, &usable, clock::now()));
-        // This node's own conditions are added below, as they are now.
+        // Skip this node's recorded conditions; the current ones are added below.
         let is_own_condition =
             |problem: &Problem| problem.kind >= Kind::Disk && problem.subject.id() == me().id();
         let recorded = problems::problems(&state, clock::after(state.clock()));

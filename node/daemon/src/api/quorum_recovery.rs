@@ -10,7 +10,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 impl Local {
-    /// Makes this manager the only one, with the state it has.
+    /// Makes this manager the only one, keeping its current state.
     pub(super) async fn force_new_cluster(&self, request: pb::InitRequest) -> Result<pb::InitResponse> {
         let _changing = self.daemon.changing.lock().await;
         let member = self.daemon.member().map_err(|status| {

@@ -15,8 +15,8 @@ use rswarm_control::{service_warnings, uploads, volumes};
 use rswarm_proto::v1 as pb;
 use tonic::{Request, Status};
 
-/// Maximum size of a set, in bytes. An entry of the log, which holds 4 MiB, contains it twice: as the new specs of its
-/// objects, and as a release.
+/// The maximum size of an apply set, in bytes. A log entry is limited to 4 MiB and contains the set twice: as the new
+/// specs of its objects, and as a release.
 const SET_BYTES_MAX: usize = 3 << 19;
 
 impl Control {
@@ -134,7 +134,7 @@ pub(super) fn answer(
     set: &DeclaredSet,
 ) -> pb::ApplySetResponse {
     let release = after.releases_of(&set.owner).into_iter().find(|release| commit.has_made(release));
-    // A rollback leaves some services of its release alone.
+    // A rollback leaves some services of its release unchanged.
     let is_left_alone = |name: &String| release.is_some_and(|release| release.unnamed.contains(name));
     let outcomes = outcomes(before, after, set)
         .into_iter()
@@ -156,7 +156,7 @@ pub(super) fn answer(
     response
 }
 
-/// The sets of these owners, or all, with their last releases.
+/// Lists the apply sets of the `wanted` owners, or of all owners, with their latest releases.
 pub(super) fn list(state: &State, wanted: &[String]) -> Result<pb::ListSetsResponse, Status> {
     let mut all = owners(state);
     for release in state.releases() {

@@ -1,4 +1,4 @@
-//! The state of this node and its cluster, as far as the node knows it without asking others.
+//! The status of this node and its cluster, from local information only.
 
 use super::quorum::{self, Voter};
 use super::{local_tasks, problems, rotation};
@@ -212,8 +212,8 @@ fn manager_status(
     let missing = |member_id: rswarm_raft::RaftId| -> Option<Duration> {
         let heard = manager.cluster().log().heard_from(member_id);
         let stale_for = heard.map_or(up, |at| Instant::now().saturating_duration_since(at));
-        // Followers hear from each other only while there is no leader; before that, contact with the leader
-        // stands in for contact with all of them.
+        // Followers exchange messages only while there is no leader. Before that, contact with the leader
+        // counts as contact with all of them.
         (member_id != raft.id && stale_for >= UNRESPONSIVE_AFTER).then(|| stale_for.min(leaderless))
     };
     response.managers = state

@@ -47,7 +47,7 @@ impl Control {
 }
 
 impl TaskConnection {
-    /// Adds the node's name to an error about its connection; the node's own errors stay as they are.
+    /// Adds the node's name to a connection error. Errors returned by the node itself are left unchanged.
     fn explain(&self, status: Status) -> Status {
         if status.code() != tonic::Code::Unavailable {
             return status;

@@ -1,5 +1,5 @@
-//! The checks before a request with uploads is committed: a majority of the managers has the files, and they do not
-//! conflict with those of containers.
+//! Pre-commit checks for a request with uploads: a majority of the managers must have the files, and the files must not
+//! conflict with those written by containers.
 
 use crate::member::Member;
 use crate::uploads::{blocking, client, failed, remote};

@@ -1,4 +1,4 @@
-//! Resources in use on the nodes: the leader asks each node, and only on request.
+//! Resource usage of the nodes, which the leader collects from each node on demand.
 
 use super::control::Control;
 use super::fan_out;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tonic::Status;
 
 impl Control {
-    /// Asks the named nodes, or all nodes of the cluster.
+    /// Queries the named nodes, or all nodes of the cluster.
     pub(super) async fn measure(&self, request: pb::UsageRequest) -> Result<pb::UsageReport, Status> {
         let state = self.fresh().await?;
         let pb::UsageRequest { nodes: named, ask: node_request } = request;
@@ -18,7 +18,7 @@ impl Control {
             named => named.contains(&node.id.to_string()),
         };
         let nodes: Vec<Arc<Node>> = state.nodes().filter(wanted).cloned().collect();
-        // Nodes that are known to be down are not asked, because that would only take time.
+        // Skip nodes that are known to be down, since the request would only time out.
         let (down, nodes): (Vec<_>, Vec<_>) =
             nodes.into_iter().partition(|node| matches!(node.status, NodeStatus::Down | NodeStatus::Left));
         let result =

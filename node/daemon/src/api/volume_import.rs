@@ -99,7 +99,7 @@ struct Progress {
 }
 
 impl Progress {
-    /// Counts bytes. Fails if the client has gone.
+    /// Adds to the byte count. Fails if the client has disconnected.
     fn add(&mut self, bytes: usize) -> io::Result<()> {
         self.bytes += bytes as u64;
         if self.sent_at.elapsed() >= PROGRESS_INTERVAL {

@@ -1,4 +1,4 @@
-//! Reports the progress of a service's rollout, at once and after each change, until it has ended.
+//! Streams the progress of a service's rollout: immediately, and after each change until the rollout finishes.
 
 use crate::clock;
 use crate::manager::cluster::Cluster;
@@ -16,7 +16,7 @@ use std::time::Duration;
 /// How often progress is recomputed while the state is unchanged.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Sends the progress until the end, or until the client disconnects.
+/// Sends the progress until the rollout finishes or the client disconnects.
 pub async fn report(
     cluster: Cluster,
     service: ServiceId,
@@ -65,7 +65,7 @@ fn removal_progress(state: &State, service: ServiceId, removal: bool) -> pb::Ser
     pb::ServiceProgress { state: stage.into(), tasks, ..Default::default() }
 }
 
-/// The progress of a rollout, and how long it stays so if the state does not change; `None` if the service is gone.
+/// The progress of a rollout, and how long it stays valid if the state does not change; `None` if the service is gone.
 fn rollout_progress(
     state: &State,
     service: ServiceId,
@@ -77,13 +77,13 @@ fn rollout_progress(
         Stage::Converging | Stage::RollingBack => Reported::Converging,
         Stage::Stabilizing => Reported::Running,
         Stage::Succeeded => Reported::Settled,
-        // Older clients know no other way to fail.
+        // Older clients understand no other failure stage.
         Stage::Failed | Stage::Superseded => Reported::Failed,
         Stage::Paused => Reported::Paused,
         Stage::TimedOut => Reported::TimedOut,
         Stage::RolledBack => Reported::RolledBack,
     };
-    // These tasks belong to another spec than the awaited one.
+    // Hide tasks that belong to a different spec than the one the client is waiting for.
     let hides_tasks =
         stage == Stage::Superseded || state.service(service)?.pending.is_some() && !awaited.ignores_pending;
     let mut tasks: Vec<&Arc<Task>> = state

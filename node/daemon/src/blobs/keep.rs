@@ -1,6 +1,6 @@
-//! Managers keep copies of all images that services name or can be rolled back to, so that no image is lost
-//! together with the one machine that had it. They copy one image at a time, in the background, mostly from
-//! nodes that have it already.
+//! Replicates to each manager all images that services use or can be rolled back to, so that no image is lost with the
+//! only machine that had it. Images are copied one at a time in the background, mostly from nodes that already have
+//! them.
 
 use crate::manager::Manager;
 use crate::registry_credentials;
@@ -16,15 +16,15 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The pause after a change, so that several changes are handled together.
+/// The delay after a change, so that several changes are handled together.
 const DEBOUNCE: Duration = Duration::from_millis(300);
-/// How often a node without a manager checks whether it has become one.
+/// How often a worker checks whether it has become a manager.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause after an image could not be copied: the first, and the longest.
+/// The initial and maximum retry delay after an image could not be copied.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(600);
-/// The disk space that an image needs, as a multiple of its transferred bytes: these, and the unpacked
-/// layers.
+/// The disk space that an image needs, as a multiple of its download size. It covers both the compressed and the
+/// unpacked layers.
 const DISK_SPACE_FACTOR: u64 = 4;
 /// The free disk space to leave: the disk size divided by this, or `FREE_BYTES` if that is less.
 const FREE_DIVISOR: u64 = 10;
@@ -37,7 +37,7 @@ pub struct Keeper {
     manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>,
 }
 
-/// An image to be kept.
+/// An image to retain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Wanted {
     reference: Reference,
@@ -49,7 +49,7 @@ struct Wanted {
 }
 
 impl Keeper {
-    /// Keeps the images that services of `manager` name, if a manager runs here.
+    /// Creates a reconciler that retains the images used by services, whenever `manager` returns a running manager.
     pub fn new(
         images: Arc<Store>,
         registries: Arc<Registries>,
@@ -71,7 +71,7 @@ impl Keeper {
     }
 
     async fn keep(&self) {
-        // Images that could not be copied, with the time of the next attempt and the pause after that.
+        // Images that could not be copied, with the time of the next attempt and the backoff after it.
         let mut failed: BTreeMap<Reference, (Instant, Duration)> = BTreeMap::new();
         // The services for which all images were present: tasks change much more often than services do.
         let mut complete = None;
@@ -199,7 +199,7 @@ fn services_version(state: &State) -> (usize, u64) {
     versions.fold((0, 0), |(count, newest), version| (count + 1, newest.max(version)))
 }
 
-/// The images that services name, for the image store.
+/// The images that services reference, in the image store's format.
 fn named(state: &State) -> Vec<ServiceImage> {
     let images = retained(state).into_iter();
     images

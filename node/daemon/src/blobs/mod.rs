@@ -1,5 +1,5 @@
 //! Transfers image blobs between nodes, over their existing connections. A manager decides which node fetches
-//! a blob first, and tells the others which nodes have it; those send it.
+//! a blob first, and tells the others which nodes they can download it from.
 
 mod keep;
 mod serve;
@@ -33,7 +33,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of nodes from which a blob is requested.
 const HOLDERS_MAX: usize = 3;
 
-/// The other nodes of the cluster, as sources of blobs.
+/// The other nodes of the cluster, as blob sources.
 pub struct Nodes {
     me: String,
     dialer: Arc<Dialer>,
@@ -56,7 +56,7 @@ impl Nodes {
         self.dialer.channel(node, addr, Purpose::Blobs).ok().map(BlobsClient::new)
     }
 
-    /// Asks these nodes for the blob, and returns those that have it.
+    /// Queries these nodes for the blob, and returns those that have it.
     async fn holders(&self, digest: &Digest, sources: Vec<pb::BlobPlace>) -> Vec<(String, String)> {
         let asked = sources.into_iter().map(|source| async move {
             let mut client = self.client(&source.node, &source.addr)?;

@@ -213,8 +213,8 @@ async fn relay(arriving: IncomingBlob, to: &mpsc::Sender<Result<pb::BlobPiece, S
     }
 }
 
-/// Waits until more of the blob than `sent` bytes has arrived, enough for a chunk if possible, or until
-/// [`KEEPALIVE_INTERVAL`] has passed. None: the transfer has failed.
+/// Waits until more than `sent` bytes of the blob have arrived, a full chunk if possible, or until
+/// [`KEEPALIVE_INTERVAL`] has passed. Returns `None` if the transfer has failed.
 async fn wait_for_more(so_far: &mut watch::Receiver<BlobProgress>, sent: u64) -> Option<BlobProgress> {
     let more = async { so_far.wait_for(|it| it.whole || it.bytes > sent).await.map(|it| *it).ok() };
     let available = match tokio::time::timeout(KEEPALIVE_INTERVAL, more).await {
@@ -225,7 +225,7 @@ async fn wait_for_more(so_far: &mut watch::Receiver<BlobProgress>, sent: u64) ->
     if enough(&available) {
         return Some(available);
     }
-    // Several packets are sent on together, after a short time at most.
+    // Batch several packets before forwarding them, but wait only briefly.
     let gathered = async { so_far.wait_for(enough).await.map(|it| *it).ok() };
     match tokio::time::timeout(BATCH_WINDOW, gathered).await {
         Ok(available) => available,

@@ -1,5 +1,5 @@
-//! Decides which nodes may fetch a blob: at first a single one, and then several for each node that has it,
-//! which are told the nodes to copy from. So a blob leaves its registry once, and no node is overloaded.
+//! Schedules blob downloads: one node fetches a blob first, and then several more for each node that has it. They are
+//! told which nodes to copy from, so a blob is pulled from its registry only once and no node is overloaded.
 
 use rswarm_containers::image::Digest;
 use rswarm_control::ids::NodeId;
@@ -16,7 +16,7 @@ const SUGGESTED_MAX: usize = 3;
 const BLOBS_MAX: usize = 4096;
 const WAITING_MAX: usize = 4096;
 
-/// The download permits of all blobs, as far as one manager knows.
+/// One manager's record of the download permits for all blobs.
 #[derive(Default)]
 pub struct DownloadScheduler {
     blobs: Mutex<BTreeMap<Digest, Blob>>,
@@ -46,7 +46,7 @@ pub struct DownloadPermit {
     pub holders: Vec<NodeId>,
     /// The node has the whole blob now.
     pub fetched: bool,
-    /// The node has the beginning, and passes on the rest as it arrives.
+    /// The node has the start of the blob, and relays the rest as it arrives.
     coming: bool,
 }
 
@@ -83,8 +83,8 @@ impl DownloadScheduler {
         Ok(turn)
     }
 
-    /// Grants permits to the nodes that may fetch now. Permits for nodes that no longer wait are returned, so that
-    /// the caller drops them without the lock.
+    /// Grants permits to the nodes that may fetch now. Returns the permits of nodes that have stopped waiting, so that
+    /// the caller can drop them after releasing the lock.
     fn grant_permits(self: &Arc<Self>, digest: &Digest, blob: &mut Blob) -> Vec<DownloadPermit> {
         let mut undelivered = Vec::new();
         let mut at = 0;
@@ -121,7 +121,7 @@ impl DownloadScheduler {
 }
 
 impl DownloadPermit {
-    /// Notes that the node has the beginning of the blob, so that others can copy from it.
+    /// Records that the node has the start of the blob, so that others can copy from it.
     pub fn coming(&mut self) {
         let mut blobs = self.turns.lock();
         let Some(blob) = blobs.get_mut(&self.digest) else { return };
@@ -196,7 +196,7 @@ mod tests {
         assert!(three.try_recv().is_err());
         end(first, false);
         assert!(come(&mut three).holders.is_empty());
-        // A node that gives up at the very moment when its turn comes blocks no other.
+        // A node that gives up just as its permit is granted does not block the others.
         let (four, mut five) = (ask(&turns, 4, &[]), ask(&turns, 5, &[]));
         drop(four);
         assert!(come(&mut five).holders.is_empty());

@@ -11,7 +11,7 @@ const NAME: &str = "cgroups";
 const MOUNT: &str = "/sys/fs/cgroup";
 const CONTROLLERS: [&str; 3] = ["memory", "cpu", "pids"];
 
-/// Without a daemon's executor, only the root of the hierarchy is looked at.
+/// Without a daemon's executor, only the root of the hierarchy is checked.
 pub(super) fn check(executor: Option<&Executor>) -> Check {
     match executor.map_or_else(|| of_missing(&missing_at(Path::new(MOUNT))), condition) {
         Some(condition) => failed(NAME, condition),

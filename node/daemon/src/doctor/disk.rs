@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const NAME: &str = "disk";
-/// Directories below the state directory that administrators put on disks of their own.
+/// Subdirectories of the state directory that administrators may put on separate disks.
 const PARTS: [&str; 4] = ["raft", "images", "containers", "volumes"];
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -55,7 +55,7 @@ pub(crate) async fn measure(config: &Config) -> Vec<(PathBuf, DiskUsage)> {
     measured.await.unwrap_or_default()
 }
 
-/// The usage of the file system that holds `path`. Blocks.
+/// The usage of the file system that holds `path`. This call blocks.
 pub(crate) fn usage(path: &Path) -> Option<DiskUsage> {
     let disk = rustix::fs::statvfs(path).ok()?;
     Some(DiskUsage {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const NAME: &str = "egress";
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The second file has the real servers where the first only names the stub of systemd-resolved.
+/// The second file lists the upstream servers when the first only points to the systemd-resolved stub.
 const RESOLV_CONFS: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
 
 /// The result of a probe.
@@ -60,7 +60,7 @@ pub(crate) async fn probe(target: &EgressTarget, peers: &[SocketAddr]) -> Probe 
 
 /// A target that a user has chosen is expected to be reachable from the host.
 async fn probe_address(addr: SocketAddr, is_chosen: bool) -> Probe {
-    // In a task of its own, so that the probe removes its network even if the caller gives up.
+    // Spawned, so that the probe removes its network even if the caller is canceled.
     let Ok(result) = crate::background::spawn(host::probe_egress(addr, TIMEOUT)).await else {
         return Probe::Inconclusive(format!("the probe of {addr} was interrupted"));
     };
@@ -89,7 +89,7 @@ fn unreachable_target(target: &str, error: &str) -> Probe {
     ))
 }
 
-/// Container networks are IPv4.
+/// Resolves a name to an IPv4 address, since container networks are IPv4-only.
 async fn resolve(name: &str) -> Result<SocketAddr> {
     let found = tokio::time::timeout(TIMEOUT * 2, tokio::net::lookup_host(name)).await;
     found.context("the DNS lookup timed out")??.find(SocketAddr::is_ipv4).context("it has no IPv4 address")

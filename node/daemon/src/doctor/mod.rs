@@ -146,7 +146,7 @@ fn reported(member: &NodeFacts, found: &[Check]) -> Vec<Check> {
 }
 
 fn report(config: &Config, checks: Vec<Check>) -> pb::MachineChecks {
-    // An allow list: registry mirrors and the OTLP settings may contain passwords.
+    // An allowlist, because registry mirrors and the OTLP settings may contain passwords.
     let Config {
         state_dir, run_dir, socket, cgroup_parent, listen_addr, metrics_addr, patient, runtime, ..
     } = config;

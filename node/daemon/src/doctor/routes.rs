@@ -8,7 +8,7 @@ use rswarm_netoverlay::host;
 
 pub(crate) const NAME: &str = "subnets";
 
-/// Reads the host's routes; `None` if the kernel cannot be asked.
+/// Reads the host's routes; `None` if querying the kernel fails.
 pub(crate) async fn read() -> Option<Vec<Subnet>> {
     let found =
         host::subnets().await.inspect_err(|error| tracing::warn!(%error, "cannot read the host's routes"));

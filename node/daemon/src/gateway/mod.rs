@@ -244,7 +244,7 @@ impl GatewayReconciler {
     async fn find(&self) -> Option<Running> {
         let mut stream = UnixStream::connect(self.directory.join(CONTROL)).await.ok()?;
         let Ok(hello) = timeout(RESPONSE_TIMEOUT, frames::receive(&mut stream)).await else {
-            // It would keep its ports, and no other gateway could start.
+            // An unresponsive gateway would hold its ports and keep a new one from starting.
             tracing::warn!("the gateway does not respond; killing it");
             let group = self.group.clone();
             let _ = tokio::task::spawn_blocking(move || sandbox::remove_cgroup(&group)).await;
@@ -261,7 +261,7 @@ impl GatewayReconciler {
             UnixListener::bind(&path).with_context(|| format!("cannot listen on {}", path.display()))?;
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
         ports.values().for_each(|port| sandbox::forbid_connect(port.as_fd()));
-        // IPv4 comes last: a daemon of an earlier version keeps the last socket of each port.
+        // IPv4 comes last, because an older daemon keeps only the last socket of each port.
         let names = ports.keys().rev().map(|addr| addr.port().to_string()).chain([CONTROL.to_owned()]);
         let names = names.collect::<Vec<_>>().join("\n");
         let sockets: Vec<BorrowedFd<'_>> =
@@ -273,7 +273,7 @@ impl GatewayReconciler {
         let mut command = Command::new("/proc/self/exe");
         command.arg0("rswarm").arg(process::COMMAND).arg(&self.directory).arg(&self.group);
         command.stdin(input).stdout(Stdio::null()).process_group(0);
-        // The daemon's variables may contain passwords, such as that of a proxy.
+        // The daemon's environment may contain passwords, such as proxy credentials.
         let inherited = ["JOURNAL_STREAM", "NO_COLOR", "RUST_LOG"].into_iter();
         command.env_clear().envs(inherited.filter_map(|name| Some((name, std::env::var_os(name)?))));
         // Tokio reaps the child when it exits.

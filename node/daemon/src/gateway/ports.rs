@@ -1,5 +1,5 @@
-//! The listening sockets of the gateway. Each port has one for IPv4 and one for IPv6, so that IPv6 can be added to a
-//! socket from an earlier version without refusing a client.
+//! The gateway's listening sockets. Each port has separate IPv4 and IPv6 sockets, so that IPv6 can be added alongside a
+//! socket inherited from an older version without refusing any connection.
 
 use crate::sockets;
 use std::collections::{BTreeMap, BTreeSet};

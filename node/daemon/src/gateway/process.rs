@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 pub const COMMAND: &str = "serve-http";
 /// The socket at which the daemon finds its gateway, in the gateway's directory.
 pub const CONTROL: &str = "control.sock";
-/// The socket at which the gateway asks the daemon for connections.
+/// The socket on which the gateway requests connections to tasks from the daemon.
 pub const TASKS: &str = "tasks.sock";
 /// The daemon's final message to a gateway that must also close its connections.
 pub const STOP: u8 = 1;

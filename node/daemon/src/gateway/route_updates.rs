@@ -24,7 +24,7 @@ pub struct Listener {
     followed: watch::Sender<Arc<Routes>>,
 }
 
-/// Both ends.
+/// Creates both ends of the channel.
 pub fn channel() -> (RouteSender, Listener) {
     let (routes, latest) = watch::channel(Arc::default());
     let (sender, followed) = watch::channel(Arc::default());
@@ -97,7 +97,7 @@ mod tests {
         assert!(latest.as_mut().now_or_never().is_none());
         listener.follows(listener.routes.borrow().clone());
         latest.await;
-        // A gateway that does not answer holds up one table, and no more.
+        // An unresponsive gateway delays only one table.
         teller.tell(routes(3)).await;
         teller.tell(routes(4)).now_or_never().expect("it is behind");
     }

@@ -16,7 +16,7 @@ use std::net::Ipv4Addr;
 pub struct Routes {
     /// The services.
     pub services: Vec<Service>,
-    /// The ports. A service that publishes one of them keeps it.
+    /// The gateway's ports. A service that publishes one of them takes precedence.
     pub ports: BTreeSet<u16>,
     /// The responses to pending ACME challenges.
     pub answers: Vec<ChallengeAnswer>,

@@ -115,12 +115,12 @@ fn policy() -> Value {
     })
 }
 
-/// The condition that an argument is this value.
+/// A seccomp condition: the argument at `index` equals `value`.
 fn is(index: u8, value: u64) -> Value {
     json!([{ "index": index, "value": value, "op": "SCMP_CMP_EQ" }])
 }
 
-/// The condition that an argument has none of these bits.
+/// A seccomp condition: the argument at `index` has none of these bits set.
 fn lacks(index: u8, bits: u64) -> Value {
     json!([{ "index": index, "value": bits, "valueTwo": 0, "op": "SCMP_CMP_MASKED_EQ" }])
 }

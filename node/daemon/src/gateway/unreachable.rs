@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// How long a node has to be suspect. The restart of its daemon is shorter, and must not move sticky sessions.
+/// How long a node must be suspect to count as unreachable. A daemon restart is shorter, and must not move sticky
+/// sessions.
 const SUSPECT_FOR: Duration = Duration::from_secs(2);
 
 /// The nodes that the overlay suspects, each with the time at which it counts as unreachable.

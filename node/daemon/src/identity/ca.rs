@@ -83,7 +83,7 @@ fn root_params(common: &str, cluster: &str, now: SystemTime) -> CertificateParam
     params
 }
 
-/// Whether a certificate names this root as its issuer. The roots of a cluster have different names.
+/// Whether a certificate's issuer is this root. Each root of a cluster has a distinct name.
 pub fn is_of(cert_pem: &str, root_pem: &str) -> bool {
     let (Ok(cert), Ok(root)) = (der(cert_pem), der(root_pem)) else { return false };
     match (X509Certificate::from_der(&cert), X509Certificate::from_der(&root)) {
@@ -125,7 +125,7 @@ pub fn subject(cert: &CertificateDer<'_>) -> Option<(String, String)> {
     })
 }
 
-/// The times at which a certificate's validity begins and ends, in seconds since the epoch.
+/// A certificate's validity period, in seconds since the Unix epoch.
 pub fn validity(cert_pem: &str) -> Result<Range<u64>> {
     valid(&der(cert_pem)?).context("the certificate cannot be read")
 }
@@ -136,7 +136,7 @@ fn valid(cert: &CertificateDer<'_>) -> Option<Range<u64>> {
     Some(seconds(cert.validity().not_before)..seconds(cert.validity().not_after))
 }
 
-/// The end of a certificate's validity, in seconds since the epoch; `None` if it cannot be read.
+/// A certificate's expiry time, in seconds since the Unix epoch; `None` if it cannot be parsed.
 pub fn expires_at(cert: &CertificateDer<'_>) -> Option<u64> {
     Some(valid(cert)?.end)
 }
@@ -150,9 +150,9 @@ pub fn has_expired(cert: &CertificateDer<'_>) -> bool {
 /// The time at which a certificate chain is checked: now, or the latest start date in the chain if that is in
 /// the future.
 ///
-/// Only the cluster's root signs certificates, and each is valid as soon as it is signed. A start date in the
-/// future means that a clock was ahead then, or is behind now. Refusing it would exclude nodes whose clock
-/// was never set, and whole clusters after a wrong clock was corrected. The end date is checked as it is.
+/// Only the cluster's root signs certificates, and each is valid as soon as it is signed. A `notBefore` in the future
+/// means that a clock was ahead then, or is behind now. Rejecting it would lock out nodes whose clock was never set,
+/// and whole clusters after a wrong clock was corrected. `notAfter` is checked normally.
 pub fn verification_time<'a>(chain: impl Iterator<Item = &'a CertificateDer<'a>>, now: UnixTime) -> UnixTime {
     let begins = chain.filter_map(valid).map(|valid| valid.start).max().unwrap_or(0);
     UnixTime::since_unix_epoch(Duration::from_secs(begins.max(now.as_secs())))

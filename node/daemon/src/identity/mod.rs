@@ -182,8 +182,8 @@ mod tests {
     }
 
     /// `node/daemon/tests/data/identity` holds an identity as each version wrote it.
-    /// `ADD_FORMS=1 cargo test -p rswarm --lib identity` adds that of the present version, if it is missing;
-    /// existing ones are never rewritten.
+    /// `ADD_FORMS=1 cargo test -p rswarm --lib identity` adds a file for the current version if it is missing;
+    /// existing files are never rewritten.
     #[test]
     fn identities_of_all_versions_stay_readable() {
         let kept = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/data/identity");

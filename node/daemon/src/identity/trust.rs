@@ -11,7 +11,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
 use std::sync::Arc;
 
-/// The treatment of expired certificates.
+/// How expired certificates are handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
     /// They are rejected.
@@ -20,7 +20,7 @@ pub enum Expiry {
     Ignored,
 }
 
-/// The roots that are trusted at present.
+/// The currently trusted roots.
 #[derive(Debug)]
 pub struct Trust(ArcSwap<Verifiers>);
 
@@ -65,7 +65,7 @@ impl Trust {
         Ok(())
     }
 
-    /// A verifier for clients that connect to a listener. With `everyone`, a certificate is optional.
+    /// A verifier for clients that connect to a listener. With `allows_anonymous`, a certificate is optional.
     pub fn callers(self: &Arc<Self>, allows_anonymous: bool, expiry: Expiry) -> Arc<dyn ClientCertVerifier> {
         Arc::new(ClientVerifier { trust: self.clone(), allows_anonymous, expiry })
     }
@@ -152,7 +152,7 @@ impl ClientCertVerifier for ClientVerifier {
         !self.allows_anonymous
     }
 
-    /// Without hints, because a client has only one certificate to present.
+    /// Sends no CA hints, because a client has only one certificate to present.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

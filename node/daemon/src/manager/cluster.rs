@@ -18,7 +18,7 @@ use tonic::Status;
 
 /// How often a request is retried after a concurrent change of the state.
 const RETRIES: usize = 16;
-/// The number of locks for requests about one object. Two objects seldom share a lock.
+/// The number of lock stripes for requests about a single object. Two objects rarely share a lock.
 const OBJECT_LOCKS: usize = 64;
 /// How long a write may take, including a change of leader.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,7 +58,7 @@ impl View {
     }
 }
 
-/// The reasons why a request was not carried out.
+/// Why a write request failed.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum WriteError {
@@ -152,8 +152,8 @@ impl Cluster {
         Self { log, view, numbers: Arc::default(), object_locks }
     }
 
-    /// The lock for creating objects. Their numbers are consecutive, so of several requests decided on the
-    /// same state, only one could be applied. Granted in the order of the requests.
+    /// Acquires the lock for creating objects. Their IDs are sequential, so only one of several requests evaluated
+    /// against the same state could be applied. The lock is granted in FIFO order.
     pub async fn numbers(&self) -> MutexGuard<'_, ()> {
         self.numbers.lock().await
     }
@@ -173,7 +173,7 @@ impl Cluster {
         self.view.state()
     }
 
-    /// The state, at least as new as anything that was acknowledged before this call.
+    /// A linearizable read: the state includes every write that was acknowledged before this call.
     pub async fn fresh(&self) -> Result<Arc<State>, Status> {
         let deadline = tokio::time::Instant::now() + READ_TIMEOUT;
         loop {
@@ -226,7 +226,7 @@ impl Cluster {
                 } else if object_guard.is_none()
                     && let Some(object) = changes.iter().find_map(Change::versioned)
                 {
-                    // Of several requests about the same object that are decided at the same time, only one
+                    // Serialize requests about the same object: if they were evaluated concurrently, only one
                     // could be applied.
                     let lock = &self.object_locks[(object % OBJECT_LOCKS as u64) as usize];
                     match lock.try_lock() {
@@ -247,10 +247,10 @@ impl Cluster {
         tokio::time::timeout(WRITE_TIMEOUT, work).await.unwrap_or(Err(WriteError::Timeout))
     }
 
-    /// Proposes changes as they are. Returns `None` if they are outdated, and otherwise the index of the
-    /// entry, which has been applied here.
+    /// Proposes changes without admission checks. Returns `None` if they are stale, and otherwise the index of the
+    /// entry, which has been applied locally.
     ///
-    /// The future is boxed, so that those of all calls that write do not contain openraft's.
+    /// The future is boxed, so that openraft's future is not inlined into that of every write call.
     pub fn commit(
         &self,
         changes: Vec<Change>,
@@ -350,7 +350,7 @@ impl StateMachine for Fsm {
     }
 }
 
-/// A state in the form of the log's snapshots.
+/// Wraps a state as a Raft snapshot.
 pub fn frozen(state: State) -> Box<dyn Frozen> {
     Box::new(FrozenState(state))
 }

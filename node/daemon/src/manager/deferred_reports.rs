@@ -1,5 +1,5 @@
-//! During an upgrade, the log cannot hold all parts of a report. Nodes do not repeat reports, so the leader keeps these
-//! until the cluster's feature level has been raised. A new leader gets all reports again.
+//! During an upgrade, the log cannot store all fields of a report. Nodes do not repeat reports, so the leader retains
+//! them until the cluster's feature level has been raised. A new leader receives all reports again.
 
 use rswarm_control::ids::TaskId;
 use rswarm_control::state::Report;
@@ -14,7 +14,7 @@ impl DeferredReports {
         self.0.is_empty()
     }
 
-    /// The part of a report that can be recorded at this level.
+    /// The part of a report that can be recorded at this feature level.
     pub(super) fn reduce(&mut self, report: Report, level: u32) -> Report {
         let reduced = report.clone().at_level(level);
         match reduced == report {

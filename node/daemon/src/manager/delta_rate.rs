@@ -7,25 +7,25 @@ use tokio::time::Instant;
 
 /// The maximum bytes per second sent to all sessions combined.
 const BYTES_PER_SECOND: u64 = 100_000_000;
-/// The cost of a message besides its bytes, in bytes. It stands for a millisecond, half of it for the message
-/// and the node's response, and the other half left for other work.
+/// The fixed cost of a message, in bytes. It corresponds to one millisecond: half for the message and the node's
+/// response, and half reserved for other work.
 const MESSAGE_OVERHEAD_BYTES: u64 = 100_000;
 /// The maximum delay of a delta.
 const DELAY_MAX: Duration = Duration::from_millis(1500);
-/// The maximum delay of an urgent delta: a session waits for it, or a task must get no more connections.
+/// The maximum delay of an urgent delta: one that a session is waiting for, or that stops connections to a task.
 const URGENT_DELAY_MAX: Duration = Duration::from_millis(50);
 /// The delay between deltas that only a few nodes get immediately.
 const TARGETED_DELAY: Duration = Duration::from_millis(20);
 /// How long a non-urgent delta waits at most for nodes to apply the previous one.
 const ACK_WAIT_MAX: Duration = Duration::from_secs(2);
-/// The number of nodes that need not have applied it. Clusters of this size never wait.
+/// How many nodes may lag behind without delaying the next delta. Clusters up to this size never wait.
 const LAGGING_NODES_ALLOWED: usize = 16;
-/// The same as a fraction of all nodes: the divisor.
+/// The same allowance as a fraction: the number of nodes divided by this. The larger of the two applies.
 const LAGGING_NODES_DIVISOR: usize = 8;
 
 /// The maximum heartbeats per second from all nodes combined, unless the interval would exceed [`HEARTBEAT_MAX`].
 const HEARTBEATS_PER_SECOND_MAX: u32 = 2_000;
-/// The longest interval of heartbeats. The failure of a node is detected as soon as with a shorter one.
+/// The maximum heartbeat interval. Node failures are detected just as quickly as with a shorter one.
 const HEARTBEAT_MAX: Duration = Duration::from_millis(500);
 
 /// The heartbeat interval for this many nodes, unless the default one is longer.
@@ -44,7 +44,7 @@ pub(super) struct DeltaRate {
     late: Instant,
     /// For any other delta, even if they have not.
     latest: Instant,
-    /// The number of nodes that need not have applied the one before.
+    /// How many nodes may still be applying the previous delta.
     pub(super) lagging_max: usize,
 }
 

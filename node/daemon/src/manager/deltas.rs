@@ -1,7 +1,7 @@
 //! Batched table deltas for the nodes' sessions: the changes since the previous delta are computed and
-//! encoded once for all sessions. With more to send, deltas are published less often. Changes that take a
-//! task out of its services come sooner. So do the last missing tasks of a service, if they are few, but only
-//! to their own nodes.
+//! encoded once for all sessions. The more there is to send, the less often deltas are published. Changes that
+//! remove a task from load balancing are sent sooner. So are a service's last few missing tasks, but only to the
+//! nodes that they are assigned to.
 
 use super::cluster::View;
 use super::delta_rate::DeltaRate;
@@ -23,8 +23,8 @@ use tokio::task::JoinError;
 const RETAINED_MAX: usize = 32;
 /// The maximum number of nodes that receive a large message concurrently.
 const LARGE_SENDS_MAX: usize = 16;
-/// The maximum number of nodes whose messages are prepared concurrently. Other work of this manager waits for no more
-/// than these.
+/// The maximum number of nodes whose messages are prepared concurrently. This bounds how long the manager's other work
+/// has to wait.
 const CONCURRENT_PREPARES_MAX: usize = 8;
 
 /// The changes for nodes since all sessions were last woken.
@@ -36,7 +36,7 @@ pub(super) struct Due {
     is_owed: bool,
     /// Whether they must be woken soon.
     is_urgent: bool,
-    /// Nodes that do not wait for the others.
+    /// Nodes that are woken immediately, ahead of the others.
     hurried: BTreeSet<NodeId>,
     /// Nodes whose assignment may differ.
     affected: AffectedNodes,
@@ -316,7 +316,7 @@ mod tests {
         assert!(tables.since(latest.number).1.is_some_and(|deltas| deltas.len() == 1));
     }
 
-    /// A replicated state that a leader changes turn by turn.
+    /// A replicated state that a leader changes, one reconcile pass at a time.
     struct Cluster {
         fsm: Fsm,
         view: View,

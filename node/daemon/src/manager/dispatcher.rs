@@ -27,26 +27,26 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-/// How long a manager without a known leader holds on to a node that looks for one, unless it learns of a
-/// leader earlier. With a longer time, the node would not get to ask the other managers.
+/// How long a manager without a known leader keeps a node's request open in the hope that one is elected. A longer wait
+/// would keep the node from trying the other managers.
 const ELECTION_WAIT: Duration = Duration::from_secs(1);
-/// The shortest and the longest time for which reports are collected before they are proposed together. Each
-/// entry costs all managers some work, however small it is.
+/// The minimum and maximum time for which reports are batched before they are proposed. Each log entry has a fixed cost
+/// on all managers, however small it is.
 const BATCH_WINDOW: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(200)];
-/// For each report just proposed, the next ones are collected for so much longer.
+/// How much each report in the last proposal extends the next batch window.
 const BATCH_WINDOW_PER_REPORT: Duration = Duration::from_micros(200);
 /// The maximum number of reports in a proposal.
 const BATCH_MAX: usize = 2_000;
-/// Heartbeats of a session that are remembered until they are confirmed: enough for some seconds.
+/// The maximum number of unconfirmed heartbeats tracked per session: several seconds' worth.
 const UNCONFIRMED_HEARTBEATS_MAX: usize = 64;
-/// Messages about tables with more bytes than this are large. Only a few of them are sent at the same time,
-/// each until its node has applied the table. So a leader that sends everything to a thousand nodes does not
-/// need memory for all of it at once, and urgent messages do not queue behind large ones.
+/// Table messages above this size count as large. Only a few are in flight at once, each until its node has applied the
+/// table. This bounds the memory of a leader that sends full tables to a thousand nodes, and keeps urgent messages from
+/// queuing behind large ones.
 const LARGE_MESSAGE_BYTES: usize = 32 << 10;
 /// How long a large message to an unresponsive node delays the next ones.
 const LARGE_ACK_TIMEOUT: Duration = Duration::from_millis(250);
-/// How long a node that has yet to confirm a delta gets no further one. It would only queue; later changes
-/// are then sent together.
+/// How long further deltas are withheld from a node that has not acknowledged the last one. They would only queue up;
+/// instead, later changes are sent together.
 const DELTA_ACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of reports in a message.
 const REPORTS_MAX: usize = 10_000;
@@ -69,7 +69,7 @@ impl Reports {
         self.put(reports, |existing, report| existing.observed > report.observed);
     }
 
-    /// Queues reports again that could not be recorded, except where a newer one has arrived.
+    /// Requeues reports that could not be recorded, unless a newer one has arrived.
     fn put_back(&self, reports: Vec<Report>) {
         self.put(reports, |existing, report| existing.observed >= report.observed);
     }
@@ -99,7 +99,7 @@ impl Default for Reports {
     }
 }
 
-/// Proposes the collected reports, as long as this manager leads.
+/// Proposes the collected reports for as long as this manager is the leader.
 pub async fn propose_reports(cluster: Cluster, reports: Reports, stop: CancellationToken) {
     let (mut gather, mut deferred) = (BATCH_WINDOW[0], DeferredReports::default());
     loop {
@@ -138,7 +138,7 @@ pub async fn propose_reports(cluster: Cluster, reports: Reports, stop: Cancellat
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             }
-            // Reports that arrive from now on are collected first.
+            // Reports that arrive from now on wait for the next batch window.
             if is_all {
                 break;
             }
@@ -147,7 +147,7 @@ pub async fn propose_reports(cluster: Cluster, reports: Reports, stop: Cancellat
     }
 }
 
-/// How long reports are collected after so many were proposed.
+/// The batch window after a proposal with this many reports.
 fn batch_window_after(proposed: usize) -> Duration {
     BATCH_WINDOW_PER_REPORT
         .saturating_mul(u32::try_from(proposed).unwrap_or(u32::MAX))
@@ -337,8 +337,8 @@ fn is_large(table: &Down) -> bool {
     }
 }
 
-/// Whether this leader still reaches a quorum. Without one, it must not keep its nodes: they would neither
-/// look for its successor nor tell their users what is wrong.
+/// Whether this leader can still reach a quorum. Without one it must close its sessions; otherwise the nodes would
+/// neither look for its successor nor report the problem to their users.
 fn reaches_quorum(manager: &Manager) -> bool {
     leader_hint(&manager.cluster().log().status()).is_some()
 }

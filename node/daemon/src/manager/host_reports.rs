@@ -24,7 +24,7 @@ pub async fn record(cluster: &Cluster, node: NodeId, mut reports: watch::Receive
             let reported: Vec<NodeCondition> = reported.filter_map(|wire| wire.try_into().ok()).collect();
             let state = cluster.state();
             let now = clock::after(state.clock());
-            // The result also depends on the level and on the status of peers, which change without a new report.
+            // The result also depends on the feature level and peer status, which change without a new report.
             let may_change = state.level() < level::CONDITIONS
                 || reported.iter().any(|condition| condition.peer.is_some());
             let change = conditions::note(&state, node, &routes, &reported, now);

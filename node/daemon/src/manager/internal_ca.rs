@@ -16,7 +16,7 @@ use std::time::{Duration, UNIX_EPOCH};
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const ROOT_DAYS: u32 = 20 * 365;
 const LEAF_DAYS: u32 = 90;
-/// How long before its issuance a certificate is valid, for clients whose clocks are behind.
+/// How far certificates are backdated, for clients whose clocks are behind.
 const BACKDATE: Duration = Duration::from_secs(3600);
 const KEY_BEGIN: &str = "-----BEGIN PRIVATE KEY-----";
 
@@ -32,7 +32,7 @@ impl Root {
     pub async fn of(cluster: &Cluster) -> Result<Self> {
         if certificates::internal_ca(&cluster.state()).is_none() {
             let created = create(cluster).await;
-            // Another caller may have been faster.
+            // A concurrent caller may have created it first.
             if certificates::internal_ca(&cluster.state()).is_none() {
                 created?;
             }

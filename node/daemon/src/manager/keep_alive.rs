@@ -9,13 +9,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// How often the connections are checked while a manager is out of reach: one that has come back is connected
-/// again within this time.
+/// The check interval while a manager is unreachable. One that recovers is reconnected within this time.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often they are checked while all managers respond. Each check is a request to every other manager, which
 /// wakes threads on both sides.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How long connecting may take before it is left for the next check.
+/// The connect timeout. The next check retries.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps the connections of one kind open until `stop`.

@@ -18,9 +18,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// The pause after a failed attempt to write.
+/// The delay after a failed write.
 const BACKOFF: Duration = Duration::from_millis(100);
-/// The longest sleep, so that a jump of the clock does no lasting harm.
+/// The maximum sleep, which limits the effect of a clock jump.
 const SLEEP_MAX: Duration = Duration::from_secs(5);
 /// After a long reconcile pass that changed nothing, the leader backs off for this multiple of its duration. Only
 /// changes other than task progress end the backoff early: in large clusters tasks change all the time,
@@ -42,7 +42,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct HeartbeatMonitor {
     heard: Mutex<Heartbeats>,
     wake: Notify,
-    /// Nodes have been turned away for lack of a quorum.
+    /// Set when nodes have been rejected for lack of a quorum.
     sent_away: AtomicBool,
 }
 
@@ -71,7 +71,7 @@ impl HeartbeatMonitor {
         }
     }
 
-    /// Records on which node the leader runs.
+    /// Records the node on which the leader runs.
     fn lead_on(&self, node: NodeId) {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner).lead_on(node);
     }
@@ -81,13 +81,13 @@ impl HeartbeatMonitor {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner).resumed(now);
     }
 
-    /// The cluster's time is set back to `now`.
+    /// Records that cluster time was set back to `now`.
     fn set_back(&self, now: Timestamp) {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner).set_back(now);
     }
 
-    /// Records that a node was told to look for another leader, because this one reaches no quorum. If it
-    /// reaches one again, the node has time to come back.
+    /// Records that a node was told to look for another leader, because this one has no quorum. If it regains a
+    /// quorum, the node gets time to reconnect.
     pub fn sent_away(&self) {
         self.sent_away.store(true, Ordering::Relaxed);
     }
@@ -103,7 +103,7 @@ impl HeartbeatMonitor {
     }
 }
 
-/// Runs the control plane until `stop`, which is cancelled when this manager no longer leads.
+/// Runs the control plane until `stop`, which is canceled when this manager loses leadership.
 pub async fn lead(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, stop: CancellationToken) {
     let mut watch = cluster.view().watch();
     let mut due = clock::after(cluster.state().clock());
@@ -211,7 +211,7 @@ fn until(at: Timestamp, now: Timestamp) -> Duration {
     Duration::from_millis(at.0.saturating_sub(now.0))
 }
 
-/// Adapts the Raft group to the managers' roles, one change at a time, until `stop`.
+/// Reconciles Raft membership with the managers' roles, one change at a time, until `stop`.
 pub async fn keep_membership(cluster: Cluster, stop: CancellationToken) {
     let mut watch = cluster.view().watch();
     // The attempts that have failed since the last change.
@@ -263,7 +263,7 @@ pub async fn keep_membership(cluster: Cluster, stop: CancellationToken) {
     }
 }
 
-/// The changes of the group that are due.
+/// The pending Raft membership changes.
 fn steps(cluster: &Cluster) -> Vec<Step> {
     let status = cluster.log().status();
     let voters = status.voters.iter().map(|voter| {

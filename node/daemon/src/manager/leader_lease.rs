@@ -1,5 +1,5 @@
-//! The leader lease: the time at which a quorum last confirmed that this manager leads. Fenced tasks depend
-//! on it. A leader that has been replaced without noticing confirms no heartbeats.
+//! The leader lease: the time at which a quorum last confirmed this manager's leadership. Fenced tasks depend on it.
+//! A leader that has been deposed without noticing acknowledges no heartbeats.
 
 use super::cluster::Cluster;
 use rswarm_control::state::State;
@@ -8,20 +8,20 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
-/// How often a quorum is asked while fenced tasks exist.
+/// How often leadership is confirmed with a quorum while fenced tasks exist.
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// The time at which a quorum last confirmed that this manager leads.
+/// The time at which a quorum last confirmed this manager's leadership.
 #[derive(Clone, Default)]
 pub struct LeaderLease(Arc<Mutex<Option<Instant>>>);
 
 impl LeaderLease {
-    /// The last time at which this manager certainly led.
+    /// The latest time at which this manager is known to have been the leader.
     pub fn confirmed(&self) -> Option<Instant> {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks a quorum repeatedly, as long as this manager leads.
+    /// Periodically confirms leadership with a quorum, for as long as this manager is the leader.
     pub async fn ask(self, cluster: Cluster, term: u64, stop: CancellationToken) {
         loop {
             tokio::select! {

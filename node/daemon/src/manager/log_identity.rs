@@ -26,7 +26,7 @@ fn read_marker(state_dir: &Path) -> Option<(u64, bool)> {
     Some((tokens.next()?.parse().ok()?, tokens.next() == Some(BEGUN)))
 }
 
-/// Prepares the directory for the log of `seat`: removes the log of any other member.
+/// Prepares the directory for the log of member ID `seat`, removing any other member's log.
 pub fn claim(state_dir: &Path, seat: u64) -> Result<()> {
     if read_marker(state_dir).is_none_or(|(noted, _)| noted != seat) {
         rswarm_raft::wipe(&raft_dir(state_dir)).context("cannot remove an old manager's log")?;
@@ -35,8 +35,8 @@ pub fn claim(state_dir: &Path, seat: u64) -> Result<()> {
     Ok(())
 }
 
-/// To be called before the log of `seat` is opened: completes an interrupted [`claim`], and fails if the log
-/// existed before and is missing now.
+/// Call before opening the log of member ID `seat`. Completes an interrupted [`claim`], and fails if the log existed
+/// before and is now missing.
 pub fn ready(state_dir: &Path, seat: u64) -> Result<()> {
     let dir = raft_dir(state_dir);
     let noted = read_marker(state_dir);
@@ -50,7 +50,7 @@ pub fn ready(state_dir: &Path, seat: u64) -> Result<()> {
     Ok(())
 }
 
-/// To be called after the log of `seat` has been opened, and before it sends anything.
+/// Call after opening the log of member ID `seat`, and before it sends anything.
 pub(super) fn begun(state_dir: &Path, seat: u64) -> Result<()> {
     if read_marker(state_dir) != Some((seat, true)) {
         write_atomically(&state_dir.join(MARKER_FILE), format!("{seat} {BEGUN}").as_bytes())?;

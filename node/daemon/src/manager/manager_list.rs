@@ -24,15 +24,14 @@ pub struct ManagerList {
     voters: BTreeMap<String, u64>,
     leader: String,
     incarnation: u64,
-    /// The managers that accept no log entries, with the time since which they do not, in milliseconds of the
-    /// wall clock.
+    /// The managers that accept no log entries, each with the wall-clock time at which it fell behind, in milliseconds.
     behind: BTreeMap<u64, u64>,
     /// The trusted root certificates, in a cluster that supports rotation.
     pub roots: Option<pb::Roots>,
 }
 
 impl ManagerList {
-    /// The present list.
+    /// The current list.
     pub fn of(cluster: &Cluster) -> Self {
         let (state, status) = (cluster.state(), cluster.log().status());
         Self {
@@ -57,8 +56,8 @@ impl ManagerList {
         }
     }
 
-    /// The list for a node, with its role. A manager with a vote stays a manager until the vote has been
-    /// removed: the others count on it, and might otherwise have no majority for the removal.
+    /// The list for a node, with its role. A voter stays a manager until it has been removed from the Raft group;
+    /// otherwise the others might lack the quorum to remove it.
     pub fn for_node(&self, name: &str, node: Option<&Node>) -> pb::ManagerList {
         let (role, seat) = match self.voters.get(name) {
             Some(seat) => (Role::Manager, *seat),

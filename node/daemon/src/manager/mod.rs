@@ -126,7 +126,7 @@ impl Manager {
 
     fn run(log: Arc<Log>, view: View, dialer: Arc<Dialer>, threads: &Handle) -> Arc<Self> {
         let (stop, tracker) = (CancellationToken::new(), TaskTracker::new());
-        // A connection belongs to the async runtime in which it is made.
+        // A connection is bound to the async runtime that created it.
         let (to, by, until) = (log.clone(), dialer.clone(), stop.clone());
         let warm = move |purpose| keep_alive::keep_alive(to.clone(), by.clone(), purpose, until.clone());
         let calls = warm.clone();
@@ -146,17 +146,17 @@ impl Manager {
         &self.cluster
     }
 
-    /// The present term as leader, if this manager leads.
+    /// The current term as leader, if this manager is the leader.
     pub fn leadership(&self) -> Option<Arc<Leadership>> {
         self.leadership.borrow().clone()
     }
 
-    /// Announces each beginning and end of a term as leader.
+    /// Notifies when this manager gains or loses leadership.
     pub fn watch_leadership(&self) -> watch::Receiver<Option<Arc<Leadership>>> {
         self.leadership.clone()
     }
 
-    /// Hands leadership over if this manager leads, and stops.
+    /// Transfers leadership if this manager is the leader, and stops.
     pub async fn stop(&self) {
         self.cluster.log().shutdown().await;
         self.stop.cancel();
@@ -238,7 +238,7 @@ async fn begin_leadership(
     };
     let heartbeats = Arc::new(HeartbeatMonitor::new(clock::after(state.clock()), leaderless));
     let reports = dispatcher::Reports::new();
-    // All parts restart after a panic. Otherwise this manager would stay leader and decide nothing.
+    // All components restart after a panic. Otherwise this manager would stay leader but do no work.
     let (of, heard, until) = (cluster.clone(), heartbeats.clone(), stop.clone());
     let lead = move || leader::lead(of.clone(), heard.clone(), until.clone());
     tracker.spawn_on(supervisor::keep("leader", stop.clone(), lead), threads);

@@ -1,5 +1,5 @@
-//! The bytes of secrets, configs and credentials on their way to the nodes. A session sends them ahead of the
-//! assignment that names them, and only to nodes that know what they are.
+//! Delivers the payloads of secrets, configs and credentials to the nodes. A session sends them ahead of the assignment
+//! that references them, and only to nodes that support them.
 
 use bytes::Bytes;
 use rswarm_control::ids::NodeId;

@@ -1,5 +1,5 @@
-//! Detects which managers replicate the log. A manager that accepts connections but gets no entries is no
-//! help when another one is lost.
+//! Detects managers that lag in replicating the log. A manager that accepts connections but receives no entries adds
+//! no fault tolerance.
 
 use rswarm_raft::{Follower, RaftId};
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ pub struct ReplicationLag {
 }
 
 impl ReplicationLag {
-    /// The managers that are behind, each with the time since which it is. To be called about once a second.
+    /// The lagging managers, each with the time at which it fell behind. Call this about once a second.
     pub fn look(&mut self, now_ms: u64, committed: u64, followers: &[Follower]) -> BTreeMap<RaftId, u64> {
         let target_index = std::mem::replace(&mut self.target_index, committed);
         self.seen.retain(|id, _| followers.iter().any(|follower| follower.id == *id));
@@ -55,7 +55,7 @@ mod tests {
             following.look(second * SECOND, committed, &follower).get(&RaftId(2)).map(|since| since / SECOND)
         };
         assert_eq!(look(1, 10, follower(10, 100)), None);
-        // The manager answers heartbeats, but has accepted nothing since entry 10.
+        // The manager responds to heartbeats, but has accepted nothing since entry 10.
         assert_eq!(look(2, 20, follower(10, 100)), None, "entries may be on their way");
         for second in 3..5 {
             assert_eq!(look(second, 20, follower(10, 100)), None);

@@ -113,7 +113,7 @@ fn frames(responses: Stream) -> impl futures_util::Stream<Item = Result<Frame<By
 fn trailers(status: &Status) -> HeaderMap {
     let mut trailers = HeaderMap::new();
     if status.add_header(&mut trailers).is_err() {
-        // The message of the status does not fit into a header; 13 is an internal error.
+        // The status message is not a valid header value; 13 is the gRPC code `INTERNAL`.
         trailers.insert("grpc-status", HeaderValue::from_static("13"));
     }
     trailers

@@ -1,5 +1,5 @@
-//! The progress of the nodes' sessions: which have to check the state again, and which nodes have applied
-//! which tables. A task is asked to stop only once no node sends it new connections.
+//! Tracks the progress of the nodes' sessions: which must recheck the state, and which tables each node has applied.
+//! A task is told to stop only once no node routes new connections to it.
 
 use rswarm_control::affected_nodes::AffectedNodes;
 use rswarm_control::ids::NodeId;
@@ -12,11 +12,11 @@ use tokio::time::Instant;
 
 /// How long a stopping task waits for nodes that are unresponsive, or have not found this leader yet.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long it waits for nodes that are alive but busy: about as long as a patient client waits.
+/// How long it waits for nodes that are alive but busy: about as long as a client with a generous timeout would.
 const LIVE_NODE_ACK_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long nodes that are alive may take to find a new leader, for work that can wait.
+/// How long non-urgent work waits for live nodes to find a new leader.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// How often it is checked whether these nodes are still alive.
+/// How often to check whether these nodes are still alive.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The progress of all sessions during a term as leader.
@@ -31,14 +31,14 @@ pub struct SessionProgress {
 #[derive(Default)]
 struct Sessions {
     of: BTreeMap<NodeId, NodeProgress>,
-    /// Sessions without open changes, by the last index they have checked.
+    /// Sessions without pending changes, by the last index they have checked.
     idle: BTreeSet<(u64, NodeId)>,
     /// The other sessions, by the log index that their nodes' routes reflect.
     busy: BTreeSet<(u64, NodeId)>,
     /// The number of nodes among these that have yet to apply changes for which they were woken.
     behind: usize,
-    /// Nodes without a session that are expected to open one soon, with the time until which they are waited
-    /// for. Until then, their routes are those that this leader or an earlier one has sent them.
+    /// Nodes without a session that are expected to open one soon, with their deadlines. Until then, they keep the
+    /// routes that this leader or an earlier one sent them.
     expected: BTreeMap<NodeId, Instant>,
     /// The last index for which the affected nodes are known.
     passed: u64,
@@ -75,7 +75,7 @@ impl Wake {
         self.wake();
     }
 
-    /// Whether the session has been signalled to check at once. Resets the flag.
+    /// Whether the session has been signaled to check immediately. Resets the flag.
     pub fn take_hurry(&self) -> bool {
         self.is_hurried.swap(false, Ordering::Relaxed)
     }
@@ -107,7 +107,7 @@ impl NodeProgress {
         self.seen < self.woken || self.taken < self.sent
     }
 
-    /// The log index that the node's routes reflect at least.
+    /// The lowest log index that the node's routes are known to reflect.
     fn settled(&self) -> u64 {
         if self.taken >= self.sent { self.seen } else { self.seen.min(self.taken) }
     }
@@ -230,7 +230,7 @@ impl SessionProgress {
         });
     }
 
-    /// Notes that a node's table has been checked for this index, and `sent` if it had changed.
+    /// Records that a node's table has been checked for this index. `sent` is whether it had changed and was sent.
     pub fn seen(&self, node: NodeId, session: u64, index: u64, sent: bool) {
         self.update(node, session, |progress| {
             progress.seen = index;
@@ -245,8 +245,8 @@ impl SessionProgress {
         self.update(node, session, |progress| progress.taken = progress.taken.max(generation));
     }
 
-    /// Waits until all nodes that are `ready` have a session. [`Self::settled`] soon gives up those that have not found this
-    /// leader yet.
+    /// Waits until all `ready` nodes have a session. [`Self::settled`] alone soon stops waiting for nodes that have not
+    /// found this leader yet.
     pub async fn opened(&self, ready: impl Fn() -> Vec<NodeId>) {
         let until = Instant::now() + RECONNECT_TIMEOUT;
         while Instant::now() < until && !ready().iter().all(|node| self.lock().of.contains_key(node)) {
@@ -296,7 +296,7 @@ impl SessionProgress {
         self.lock().busy.range(..(index, NodeId(0))).map(|(_, node)| *node).collect()
     }
 
-    /// Waits until at most `but` nodes have yet to apply the changes for which they were woken.
+    /// Waits until at most `lagging_max` nodes have yet to apply the changes for which they were woken.
     pub async fn await_caught_up(&self, lagging_max: usize) {
         let mut behind = self.behind.subscribe();
         // An error means that the term has ended.

@@ -1,4 +1,4 @@
-//! The state of a session: what the node has been sent, and from that the next messages.
+//! Tracks what a session has sent to its node, and derives the next messages from that.
 
 use super::deltas::{Latest, TableDelta};
 use super::manager_list::ManagerList;
@@ -14,14 +14,14 @@ use std::sync::Arc;
 use tokio::task::JoinError;
 use tokio::time::Instant;
 
-/// The state of a session, as far as the node has been sent it.
+/// What has been sent to the node in this session.
 #[derive(Default)]
 pub struct SessionState {
     /// The last delta sent.
     pub edition: u64,
     /// The generation of the node's table.
     generation: u64,
-    /// The parts of the directory that the node follows.
+    /// The parts of the directory that the node is subscribed to.
     parts: BTreeSet<Part>,
     /// The full table, for a node that does not support deltas.
     table: Option<endpoints::Table>,
@@ -37,11 +37,11 @@ pub struct SessionState {
     pub as_of: Option<(Arc<ManagerList>, Arc<Node>)>,
 }
 
-/// Tasks that are asked to stop once no node sends them new connections.
+/// Tasks that will be told to stop once no node routes new connections to them.
 struct Ending {
     /// The log index since which the tasks are to stop. The routes of all nodes must reflect it first.
     index: u64,
-    /// The beginning of the wait for that.
+    /// When that wait began.
     since: Instant,
     tasks: Vec<TaskId>,
 }
@@ -59,9 +59,8 @@ impl SessionState {
         self.held.is_some()
     }
 
-    /// The message with the changes of the node's assignment, if there are any, and whether it asks a task to
-    /// stop. Only the first message can do so; later on, tasks that are to stop are held back, see
-    /// [`Self::ending`].
+    /// The message with the changes to the node's assignment, if any, and whether it tells a task to stop. Only the
+    /// first message can do so; later stops are deferred, see [`Self::ending`].
     pub fn hold(&mut self, state: &State, node: NodeId) -> (Option<Down>, bool) {
         let (is_first, generation) = (self.held.is_none(), state.index());
         let mut changes = self.held.get_or_insert_default().update(state, node);
@@ -86,12 +85,12 @@ impl SessionState {
         }
     }
 
-    /// The log index of the first tasks that are to stop and are held back, and the beginning of their wait.
+    /// The log index of the first batch of deferred stops, and when their wait began.
     pub fn ending(&self) -> Option<(u64, Instant)> {
         self.ending.front().map(|ending| (ending.index, ending.since))
     }
 
-    /// The message that asks the first of these tasks to stop, without those that have exited meanwhile.
+    /// The message that stops the first batch of deferred tasks, excluding those that have exited in the meantime.
     pub fn end(&mut self) -> Option<Down> {
         let (ending, held) = (self.ending.pop_front()?, self.held.as_ref()?);
         let tasks = ending.tasks.iter().filter_map(|task| held.tasks.get(task));
@@ -103,7 +102,7 @@ impl SessionState {
     }
 
     /// The directory changes for a node that supports deltas, according to its current
-    /// [assignment](Self::hold). Without the `editions` since the last one sent, the whole directory.
+    /// [assignment](Self::hold). Without the `deltas` since the last one sent, returns the full directory.
     pub async fn news(
         &mut self,
         latest: &Latest,
@@ -216,7 +215,7 @@ mod tests {
             self.commit(changes);
         }
 
-        /// Runs a service with so many tasks and a published port.
+        /// Runs a service with this many tasks and a published port.
         fn run(&mut self, name: &str, replicas: u32) {
             let port = PortSpec {
                 published: None,
@@ -278,7 +277,7 @@ mod tests {
         assert_eq!((changes.tasks.len(), changes.generation), (1, index));
         assert!(session_state.ending().is_none() && session_state.end().is_none());
 
-        // Tasks that have ended meanwhile are not asked.
+        // Tasks that have exited in the meantime are not told to stop.
         bed.ask(&Request::ScaleService { service, replicas: 0 });
         bed.run("newer", 1);
         session_state.hold(&bed.state, bed.node);
@@ -319,7 +318,7 @@ mod tests {
             let whole = whole.clone().map(|table| endpoints::Table::try_from(table).expect("it is valid"));
             assert_eq!(whole.as_ref(), Some(&now));
 
-            // Sometimes more editions are skipped than are kept.
+            // Sometimes more deltas are skipped than are retained.
             if [0, 3, 4, 70, 99].contains(&round) {
                 let (latest, deltas) = tables.since(some.edition);
                 assert_eq!(deltas.is_none(), round == 70, "{round}");
@@ -334,7 +333,7 @@ mod tests {
         let (first, last) = (sizes[1], sizes[99]);
         assert!(last < first * 2, "what is told grows with what changed, not with what there is: {sizes:?}");
 
-        // A node that could not apply an edition.
+        // A node that could not apply a delta.
         let (latest, _) = tables.since(each.edition);
         let changes =
             each.news(&latest, None).await.expect("it can be said").expect("everything is told anew");

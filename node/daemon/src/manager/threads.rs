@@ -64,7 +64,7 @@ impl Drop for PriorityGuard {
     }
 }
 
-/// The threads on which the log is opened, and the connections that it uses are made.
+/// The runtime that runs the Raft log and its connections.
 pub fn of_log() -> io::Result<&'static Handle> {
     handle(&LOG)
 }

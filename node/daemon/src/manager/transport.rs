@@ -19,7 +19,7 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Where the manager that calls can be reached: its address may have changed since the log was last written to.
+/// Header with the calling manager's current address, which may differ from the one recorded in the log.
 const ADDRESS: &str = "rswarm-address";
 
 /// The outbound Raft transport.
@@ -28,14 +28,14 @@ pub struct Grpc {
 }
 
 impl Grpc {
-    /// Over the connections of this dialer.
+    /// Creates a transport that uses this dialer's connections.
     pub fn new(dialer: Arc<Dialer>) -> Self {
         Self { dialer }
     }
 
     fn client(&self, to: &Member, purpose: Purpose) -> Result<RaftClient<Channel>, Unreachable> {
         let channel = self.dialer.channel(&to.node, &to.addr, purpose).map_err(Unreachable::new)?;
-        // A frame and what protobuf puts around it.
+        // A frame plus protobuf overhead.
         let max_bytes = FRAME_BYTES_MAX + 1024;
         Ok(RaftClient::new(channel).max_decoding_message_size(max_bytes).max_encoding_message_size(max_bytes))
     }
@@ -50,7 +50,7 @@ impl Grpc {
     }
 }
 
-/// Frames on their way out, wrapped as messages.
+/// Outgoing frames, wrapped as messages.
 struct Sent(Frames);
 
 impl Stream for Sent {
@@ -109,7 +109,7 @@ impl Receiver {
         Self { log, dialer: Some(dialer) }
     }
 
-    /// For a log without a manager around it.
+    /// Creates a receiver for a standalone log, without a manager.
     pub fn of(log: Arc<Log>) -> Self {
         Self { log: Box::new(move || Some(log.clone())), dialer: None }
     }
@@ -120,7 +120,7 @@ impl Receiver {
         Ok(log)
     }
 
-    /// Notes where the manager that calls is now.
+    /// Records the calling manager's current address.
     fn locate<T>(&self, request: &Request<T>, log: &Log) {
         let Some(dialer) = &self.dialer else { return };
         let Some(Peer::Remote { node: Some(node), .. }) = request.extensions().get::<Peer>() else { return };
@@ -133,7 +133,7 @@ impl Receiver {
     }
 }
 
-/// Frames as they arrive. A broken connection ends them like a closed one.
+/// The incoming frames. A broken connection ends the stream like a closed one.
 fn arriving(stream: Streaming<pb::Frame>) -> Frames {
     Box::pin(stream.scan((), |(), frame| std::future::ready(frame.ok().map(|frame| frame.data))))
 }

@@ -132,7 +132,7 @@ async fn watch_daemon(member: &Member) {
     loop {
         member.check_networking().await;
         publish(member, "apparmor", apparmor(&member.host_services.executor).into_iter().collect());
-        // A heartbeat that waited while this process was paused looks like a wrong clock, but only once.
+        // A heartbeat delayed by a pause of this process looks like clock skew, but only in one sample.
         let skew = clock_skew(clock::offset_ms());
         if skew == last_skew {
             publish(member, "clock", skew.iter().cloned().collect());
@@ -153,7 +153,7 @@ async fn watch_host(member: &Member) {
         }
         publish(member, "firewall", ports::blocked(&member.facts()).await);
         sleep(SLOW_INTERVAL).await;
-        // Not at the daemon's start, when clients are waiting for it.
+        // Skipped at daemon startup, when clients are waiting.
         if !is_kernel_complete {
             let missing: Vec<_> =
                 kernel::missing().await.into_iter().map(|(condition, _)| condition).collect();
@@ -177,7 +177,7 @@ async fn watch_egress(member: &Member) {
             },
             false => None,
         };
-        // One lost packet is no problem yet.
+        // A single lost packet is not reported.
         let had_failed = std::mem::replace(&mut has_failed, failure.is_some());
         publish(member, "egress", failure.into_iter().filter(|_| had_failed).collect());
         if is_needed && !has_failed {

@@ -1,5 +1,5 @@
-//! Removes unused images when the disk fills up. Only images that can be fetched again are removed, and none that a
-//! service or a rollback needs. Without a manager to name those, nothing is removed.
+//! Image garbage collection: removes unused images when the disk fills up. Only images that can be pulled again are
+//! removed, and none that a service or a rollback needs. If no manager can list those, nothing is removed.
 
 use super::Member;
 use crate::agent::image_lease;
@@ -17,9 +17,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// How often the disk is measured.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// The pause after a pass that could not free enough, so that managers and registries are not asked all the time.
+/// The backoff after a pass that could not free enough space, to limit requests to managers and registries.
 const BACKOFF: Duration = Duration::from_secs(25);
-/// An image that a user has pulled stays at least this long, since a service for it may be about to follow.
+/// The minimum time to retain an image that a user has pulled, since a service may be about to use it.
 const USER_IMAGE_AGE_MIN: Duration = Duration::from_secs(120);
 /// How long a node reports a full disk after an image did not fit. It then receives tasks again and retries.
 const REPORT_FOR: Duration = Duration::from_secs(60);
@@ -61,8 +61,8 @@ async fn needs_gc(member: &Member, is_collecting: bool) -> bool {
     usage.is_some_and(|usage| host.config.disk_thresholds.needs_gc(usage, is_collecting))
 }
 
-/// Removes images until the disk is below its threshold, or all that are unused after a pull has run out of space.
-/// Returns their number.
+/// Removes images until disk usage is below the threshold, or all unused images if a pull has run out of space.
+/// Returns how many were removed.
 async fn collect(member: &Member, is_out_of_space: bool) -> Result<usize> {
     if !member.host_services().config.disk_thresholds.has_gc() {
         return Ok(0);

@@ -158,7 +158,7 @@ impl Member {
         self.change_identity(|identity| identity.advertises_own = true).map(drop)
     }
 
-    /// Changes the identity, first on disk.
+    /// Updates the identity, saving it to disk first.
     fn change_identity(&self, change: impl FnOnce(&mut Identity)) -> Result<Identity> {
         let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
         let mut next = identity.clone();

@@ -1,5 +1,5 @@
-//! Renews a node's certificate: in time, or after a long absence, when the old one has expired and is only
-//! accepted for the renewal.
+//! Renews a node's certificate, normally before it expires. After a long downtime, the expired certificate is still
+//! accepted, but only for the renewal.
 
 use super::Member;
 use crate::clock;
@@ -22,11 +22,10 @@ impl Member {
     pub(super) async fn renew(self: Arc<Self>) {
         /// How often the due time is checked, because clocks may be corrected.
         const POLL_INTERVAL: Duration = Duration::from_secs(10);
-        /// The pause after a failed attempt, which usually means that the leader has just gone. It doubles
-        /// each time.
+        /// The initial retry delay, which doubles each time. A failure usually means that the leader was just lost.
         const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
-        /// The longest pause, and the pause after a success. The leader's clock may be ahead, so that the new
-        /// certificate is due at once.
+        /// The maximum retry delay, and the delay after a success: if the leader's clock is ahead, the new
+        /// certificate may be due for renewal immediately.
         const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
         let mut pause = RETRY_DELAY_MIN;
         loop {
@@ -98,7 +97,7 @@ impl Member {
         Ok(())
     }
 
-    /// Asks the leader, or all managers if it is not known, because only the leader issues certificates.
+    /// Requests a certificate from the leader, the only issuer. Tries all managers if the leader is unknown.
     async fn request_certificate(&self, csr_pem: &str) -> Result<pb::IssueCertificateResponse> {
         let managers = match self.agent.leader() {
             Some(leader) => vec![leader],
@@ -128,8 +127,8 @@ impl Member {
     }
 }
 
-/// The time until a node should renew its certificate. It depends on the node's id, so that not all nodes of
-/// a cluster ask at once.
+/// The time until a node should renew its certificate. It is jittered by node ID, so that the nodes of a cluster do not
+/// all renew at once.
 fn renewal_due(identity: &Identity) -> Result<Duration> {
     let valid = ca::validity(&identity.cert_pem)?;
     let share =

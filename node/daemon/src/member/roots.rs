@@ -9,7 +9,7 @@ use rswarm_proto::v1 as pb;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-/// The pause after a certificate could not be obtained.
+/// The retry delay after a certificate could not be obtained.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The maximum number of roots that are trusted at the same time.
 const ROOTS_MAX: usize = 16;
@@ -66,8 +66,8 @@ impl Member {
         Ok(())
     }
 
-    /// Changes the certificate and the trusted roots, first on disk. `change` returns whether there is a
-    /// difference.
+    /// Updates the certificate and the trusted roots, saving them to disk first. `change` returns whether it changed
+    /// anything.
     pub(super) fn replace_credentials(&self, change: impl FnOnce(&mut Identity) -> bool) -> Result<()> {
         let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
         let mut next = identity.clone();

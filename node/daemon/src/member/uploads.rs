@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How often a manager looks for uploads that it lacks, and the pause after it could not get one.
+/// How often a manager checks for missing uploads, and the retry delay after a failed fetch.
 const INTERVAL: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 const COLLECT_INTERVAL: Duration = Duration::from_secs(300);
@@ -36,7 +36,7 @@ pub async fn keep(member: Arc<Member>) {
     member.stopping().run_until_cancelled(work).await;
 }
 
-/// The retained uploads that this manager has looked for: `None` if it has one, or else the failure and its time.
+/// The fetch result for each retained upload: `None` if this manager has it, otherwise the failure's time and error.
 #[derive(Default)]
 struct FetchResults(BTreeMap<String, Option<(Instant, String)>>);
 

@@ -93,7 +93,7 @@ pub trait Roles: Send + Sync + 'static {
     fn is_manager(&self, node: NodeId) -> bool;
     /// Whether the node is a member of the Raft group, or is about to become one.
     fn is_raft_member(&self, node: NodeId) -> bool;
-    /// The kind of socket that a live task of another node has for Docker's API.
+    /// The kind of Docker API socket that a live task on another node has.
     fn socket(&self, node: NodeId, task: TaskId) -> ApiSocket;
 }
 
@@ -147,7 +147,7 @@ impl<S> tower::Layer<S> for AccessLayer {
     }
 }
 
-/// A service behind a [`AccessLayer`].
+/// A service behind an [`AccessLayer`].
 #[derive(Clone)]
 pub struct AccessService<S> {
     inner: S,
@@ -181,7 +181,7 @@ where
     }
 }
 
-/// The client of a request that has passed a [`AccessLayer`].
+/// The client of a request that has passed an [`AccessLayer`].
 pub fn peer<T>(request: &tonic::Request<T>) -> Result<Peer, Status> {
     request.extensions().get::<Peer>().cloned().ok_or_else(|| Status::internal("a connection without a peer"))
 }

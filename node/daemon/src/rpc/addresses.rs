@@ -116,7 +116,7 @@ mod tests {
         addresses.learn("other", OLD, NEW);
         addresses.written("other", NEW);
         assert_eq!(addresses.present("other", OLD), NEW);
-        // The same word again is no news.
+        // Reporting the same address again changes nothing.
         addresses.learn("other", NEW, NEW);
         addresses.written("other", NEW);
         assert_eq!(addresses.present("other", OLD), NEW);

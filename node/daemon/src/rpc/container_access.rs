@@ -53,7 +53,7 @@ pub fn is_worker<T>(request: &tonic::Request<T>) -> bool {
     is_marked_as_worker(request.extensions())
 }
 
-/// The worker that has sent a request for the clients on its machine; nothing if it comes from another client.
+/// The worker that sent a request on behalf of its local clients; `None` if the request comes from another client.
 pub fn worker<T>(request: &tonic::Request<T>) -> Result<Option<NodeId>, Status> {
     if is_worker(request) { access::node(request).map(Some) } else { Ok(None) }
 }
@@ -72,7 +72,7 @@ pub fn read_only_error() -> Status {
 
 /// Authorizes a call, and marks the request if the client is read-only.
 pub fn admit<B>(request: &mut Request<B>, peer: &Peer, roles: &dyn Roles) -> Result<(), Status> {
-    // It is meant for this manager only, not for the leader.
+    // The header is meant for this manager only, and must not be forwarded to the leader.
     let task = request.headers_mut().remove(TASK);
     if let Some(viewer) = decide(request.uri().path(), peer, task, roles)? {
         request.extensions_mut().insert(viewer);
@@ -133,7 +133,7 @@ fn named(node: NodeId, task: &HeaderValue, roles: &dyn Roles) -> ApiSocket {
 mod tests {
     use super::*;
 
-    /// Task 1 may look and task 2 may do everything, both on node 5.
+    /// Task 1 has read-only access and task 2 has full access. Both run on node 5.
     struct Cluster;
 
     impl Roles for Cluster {
@@ -162,7 +162,7 @@ mod tests {
         }
     }
 
-    /// The result of a call: whether the client may only look, or nothing if it was refused.
+    /// Whether the client of a call is read-only; `None` if the call was rejected.
     fn asked(call: &str, peer: &Peer, task: Option<u64>) -> Option<bool> {
         let mut request = Request::new(());
         *request.uri_mut() = format!("http://rswarm.local/rswarm.v1.{call}").parse().expect("an address");

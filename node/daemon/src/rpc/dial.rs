@@ -81,13 +81,13 @@ impl Dialer {
         })
     }
 
-    /// For a node that others reach at `addr`.
+    /// Sets this node's ID and the address at which others reach it.
     #[must_use]
     pub fn at(self, node: &str, addr: &str) -> Self {
         Self { addresses: Addresses::of(node, addr), ..self }
     }
 
-    /// For a node that reaches itself at `local`, and not at its advertised address.
+    /// Sets the address at which this node reaches itself, if that is not its advertise address.
     #[must_use]
     pub fn via(self, local: Option<SocketAddr>) -> Self {
         Self { local, ..self }
@@ -98,7 +98,7 @@ impl Dialer {
         &self.addresses
     }
 
-    /// A connection to `node` at `addr`; it is only made when something is sent.
+    /// A lazy connection to `node` at `addr`, which is established on first use.
     pub fn channel(&self, node: &str, addr: &str, purpose: Purpose) -> Result<Channel> {
         let local = self.local.filter(|_| self.addresses.is_own(node));
         let addr = &local.map_or_else(|| self.addresses.present(node, addr), |local| local.to_string());
@@ -188,7 +188,7 @@ pub async fn joining(addr: &str, digest: &str) -> Result<Channel> {
     )
 }
 
-/// The innermost of an error's causes: tonic wraps what happened in two layers that say "transport error".
+/// The innermost cause of an error. tonic wraps it in two layers that only say "transport error".
 pub fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(inner) = cause.source() {
@@ -197,7 +197,7 @@ pub fn root_cause(error: &dyn std::error::Error) -> String {
     cause.to_string()
 }
 
-/// A connection to the node that proves to be `name` at `addr`; it is only made when something is sent.
+/// A lazy connection to `addr`, established on first use. The server's certificate must match `name`.
 pub fn lazy(addr: String, name: ServerName<'static>, config: Arc<ClientConfig>) -> Channel {
     endpoint().connect_with_connector_lazy(connector(addr, name, config, || Ok(())))
 }

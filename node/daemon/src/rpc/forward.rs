@@ -347,7 +347,7 @@ impl RetryableRequest {
         Ok(Self { head, body, buffered: Some(buffered.to_bytes()), has_request_id })
     }
 
-    /// The request; with `marked`, as a forwarded one.
+    /// Rebuilds the request, marking it as forwarded if `marked` is set.
     fn to_request(&self, marked: bool) -> http::Request<Body> {
         let mut head = self.head.clone();
         if marked {
@@ -367,7 +367,7 @@ impl RetryableRequest {
     }
 }
 
-/// The body of an [`RetryableRequest`] while it is being sent.
+/// The body of a [`RetryableRequest`] while it is being sent.
 struct SharedBody {
     body: Arc<Mutex<BufferedRequest>>,
     buffered: Option<Full<Bytes>>,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::Response;
 
-/// The age of a state on the manager whose log has this status.
+/// How stale the state is on a manager whose log has this status.
 pub fn age(state: &State, log: &LogStatus) -> Age {
     let alone = log.is_leader() && log.voters.len() < 2;
     let unheard = match alone {
@@ -31,7 +31,7 @@ impl ReadView {
     /// Builds the response, with staleness headers.
     ///
     /// # Errors
-    /// Never; the type suits the handlers.
+    /// Never fails; the return type matches that of the handlers.
     pub fn answer<T>(&self, message: T) -> Reply<T> {
         let mut response = Response::new(message);
         if let Some(age) = self.age {

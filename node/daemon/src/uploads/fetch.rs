@@ -18,7 +18,7 @@ pub struct Fetcher {
     me: String,
     dialer: Arc<Dialer>,
     managers: Box<dyn Fn() -> Vec<ManagerAddr> + Send + Sync>,
-    /// One transfer for each upload at a time.
+    /// Per-upload locks, so that each upload has only one transfer at a time.
     locks: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
 }
 
@@ -43,7 +43,7 @@ impl Fetcher {
         let transfer_lock = self.transfer_lock(digest);
         let _turn = transfer_lock.lock().await;
         let (store, name) = (self.store.clone(), digest.to_owned());
-        // Storing the manifest again protects an upload that nothing has used for a while.
+        // Storing the manifest again protects a long-unused upload from garbage collection.
         let renew =
             move || store.manifest_bytes(&name).and_then(|bytes| store.missing(&store.add_manifest(&bytes)?));
         if blocking(renew).await.is_ok_and(|missing| missing.is_empty()) {
@@ -102,7 +102,7 @@ impl Fetcher {
     }
 }
 
-/// A connection to the uploads of another node.
+/// A client for another node's `UploadTransfer` service.
 pub async fn client(dialer: &Dialer, node: &str, addr: &str) -> Result<UploadTransferClient<Channel>> {
     let channel = dialer.live(node, addr, Purpose::Volumes).await?;
     Ok(UploadTransferClient::new(channel).max_decoding_message_size(MESSAGE_MAX))

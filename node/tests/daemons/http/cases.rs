@@ -1,4 +1,4 @@
-//! Labels of Traefik, and web sockets, as users have them.
+//! Traefik labels and WebSockets, as used in real deployments.
 
 use super::ask;
 use crate::room::{Node, PATIENCE, Room};

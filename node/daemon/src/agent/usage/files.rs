@@ -28,8 +28,8 @@ pub struct Layers(Mutex<BTreeMap<OsString, u64>>);
 #[derive(Debug, PartialEq, Eq)]
 struct DeadlineExceeded;
 
-/// The free space on the file systems of these directories, and with `deadline` also the size of each directory,
-/// if it can be measured by then.
+/// The free space on the file systems of these directories. With a `deadline`, also the size of each directory that
+/// can be measured in time.
 pub fn disks(
     directories: &BTreeMap<&'static str, PathBuf>,
     layers: &Layers,

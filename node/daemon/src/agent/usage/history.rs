@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-/// The time between two measurements, and their number in an hour.
+/// The sampling interval, and the number of samples per hour.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 const SAMPLES_PER_HOUR: usize = 360;
 /// How many samples are averaged into one daily data point, and the number of such points in a day.
@@ -37,7 +37,7 @@ pub struct History(Mutex<Samples>);
 
 #[derive(Debug)]
 struct Samples {
-    /// The number of this process's first step. Those of the previous daemon come before it.
+    /// The index of this process's first sample. The previous daemon's samples have lower indexes.
     first: u64,
     hour: Rings,
     day: Rings,
@@ -80,7 +80,7 @@ impl History {
         }
     }
 
-    /// The measurements of the last hour, or of the last day. `now` is the time at this moment.
+    /// The samples of the last hour, or of the last day if `of_day` is set. `now` is the current time.
     pub fn all(&self, now: Timestamp, of_day: bool) -> pb::UseHistory {
         let samples = self.samples();
         let step_ms = SAMPLE_INTERVAL.as_millis() as u64;
@@ -181,7 +181,7 @@ fn rounded(used: pb::Used) -> Measurement {
     }
 }
 
-/// Measures until it is stopped.
+/// Samples resource usage until `stop` is canceled.
 pub async fn keep(executor: Arc<Executor>, history: Arc<History>, stop: CancellationToken) {
     let (begun, first) = (Instant::now(), history.samples().first);
     let mut steps = interval(SAMPLE_INTERVAL);
@@ -223,7 +223,7 @@ mod tests {
         measured(&history, 0..30);
         let now = Timestamp(10_000_000);
         assert!(history.all(now, true).series.is_empty(), "the first part is not complete");
-        // The last step of a part may be missing, and so may whole parts.
+        // A bucket's last sample may be missing, and so may whole buckets.
         measured(&history, 30..59);
         measured(&history, 125..127);
         let day = history.all(now, true);

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 /// How long CPU usage is sampled.
 const CPU_SAMPLE_DURATION: Duration = Duration::from_millis(500);
-/// How long measuring files may take.
+/// The timeout for measuring disk usage.
 const DISK_USAGE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Collects the resource usage of this node.
@@ -35,7 +35,7 @@ pub struct UsageCollector {
 }
 
 impl UsageCollector {
-    /// Measures these services. `history` has the earlier measurements, and `run_dir` the gateway's sockets.
+    /// Creates a collector. `history` holds earlier measurements, and `run_dir` contains the gateway's sockets.
     pub fn new(
         executor: Arc<Executor>,
         images: Arc<Store>,
@@ -66,7 +66,7 @@ impl UsageCollector {
             let directories = self.directories();
             let layers = self.layers.clone();
             let until = request.files.then(|| Instant::now() + DISK_USAGE_TIMEOUT);
-            // The walk meets whatever an administrator has mounted in a volume.
+            // The directory walk may hang on a file system that an administrator has mounted in a volume.
             let pool = if request.files { "disk usage" } else { "free space" };
             let measured = host_path::run(pool, move || files::disks(&directories, &layers, until));
             crate::background::spawn(tokio::time::timeout(

@@ -1,4 +1,4 @@
-//! Reads this node's copies for users: their sizes, and their files as an archive.
+//! Measures this node's volume copies, and exports their files as an archive.
 
 use super::{NodeVolumes, blocking, wire};
 use crate::rpc::{Sink, Stream, streamed};
@@ -11,7 +11,7 @@ use std::io::{self, BufWriter, Write};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-/// The directory of a copy that containers see.
+/// The subdirectory of a volume copy that is mounted into containers.
 const DATA: &str = "_data";
 
 pub(in crate::agent) async fn measure(volumes: &NodeVolumes, moves_only: bool) -> Result<Vec<Copy>, Status> {
@@ -58,7 +58,7 @@ pub(in crate::agent) async fn export(
     name: &str,
 ) -> Result<Stream<pb::ExportVolumeChunk>, Status> {
     let hold = volumes.store.hold(name);
-    // The copies as they are listed, without the empty placeholder of a reader.
+    // Use the copies as they are listed, which excludes the empty placeholder created for a reader.
     let store = volumes.store.clone();
     let mut listed =
         blocking(move || store.copies(&std::collections::BTreeSet::new())).await.map_err(failed)?;

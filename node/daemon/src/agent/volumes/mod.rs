@@ -1,5 +1,5 @@
-//! Keeps this node's copies of volumes as its assignment says, reports them, and lets tasks mount only the current
-//! ones. `rswarm_control::volume_copies` makes the decisions.
+//! Reconciles this node's volume copies with its assignment, reports them, and lets tasks mount only current copies.
+//! `rswarm_control::volume_copies` makes the decisions.
 
 mod export;
 mod pull;
@@ -29,11 +29,11 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio_util::task::AbortOnDropHandle;
 
-/// How often a step that waits for containers is tried.
+/// The retry interval for a step that is waiting for containers.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The pause after an error of the disk.
+/// The retry interval after a disk error.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a task waits for its volume before its status says so.
+/// How long a task waits for its volume before its status reports the wait.
 const WAIT_NOTICE: Duration = Duration::from_secs(2);
 
 type Assigned = BTreeMap<String, AssignedVolume>;
@@ -59,7 +59,7 @@ struct Incoming {
     total_bytes: u64,
 }
 
-/// Permission to mount a volume, for as long as it is kept.
+/// A permit to mount a volume, valid until it is dropped.
 pub struct Permit {
     /// The generation of the volume if it has to be created.
     pub generation: u64,
@@ -67,7 +67,7 @@ pub struct Permit {
 }
 
 impl NodeVolumes {
-    /// Follows `assignment`, whose present value is not from the managers yet.
+    /// Watches `assignment`, whose initial value is a placeholder that did not come from the managers.
     pub fn new(
         store: Arc<Volumes>,
         executor: Arc<Executor>,
@@ -113,7 +113,7 @@ impl NodeVolumes {
             .is_some_and(|volume| matches!(volume.role, VolumeRole::Away | VolumeRole::Unknown))
     }
 
-    /// Carries out the assignment and reports the copies, for as long as the node runs.
+    /// Reconciles the copies with the assignment and reports them, for as long as the node runs.
     pub(super) async fn maintain(self, runner: TaskRunner, dialer: Arc<Dialer>, outbox: Outbox) {
         // A daemon that was killed may have started containers without recording their volumes.
         let started = self.executor.list().into_iter().filter(|it| !matches!(it.state, State::Created));
@@ -157,7 +157,7 @@ impl NodeVolumes {
         }
     }
 
-    /// Starts and stops the copying for moves to this node.
+    /// Starts and stops the transfers for volumes that are moving to this node.
     fn run_pulls(
         &self,
         assigned: Option<&Assigned>,
@@ -181,7 +181,7 @@ impl NodeVolumes {
         }
     }
 
-    /// Takes the steps that are possible now. Returns the report, and when to try the other steps again.
+    /// Runs the steps that are possible now. Returns the report, and the delay before retrying the others.
     fn reconcile(&self, assigned: Option<&Assigned>) -> volume::Result<(pb::VolumeNames, Option<Duration>)> {
         let mut retry = None;
         let mut all = self.store.copies(&self.in_use())?;

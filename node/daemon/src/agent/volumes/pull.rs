@@ -20,11 +20,11 @@ use tonic::{Code, Status, Streaming};
 
 /// The copy has caught up after a round that is shorter than this, or after the maximum number of rounds.
 const SHORT_ROUND: Duration = Duration::from_secs(2);
-/// The first round copies everything, so it says nothing about the last.
+/// The bounds on the number of sync rounds. The first copies everything, so it does not predict the last one's length.
 const ROUNDS: std::ops::RangeInclusive<u32> = 2..=5;
 /// How long the source may be unreachable before the move fails.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The messages that may wait for the disk.
+/// How many messages may be queued for writing to disk.
 const WRITE_QUEUE: usize = 8;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -150,7 +150,7 @@ impl Pull {
     }
 
     async fn round(&self, connection: &mut Connection, mut writer: Writer, last: bool) -> Result<Writer> {
-        // If this fails, the next response says why.
+        // If the send fails, the next response carries the error.
         let _ = connection.requests.send(pb::PullRequest { what: Some(What::Round(Round { last })) }).await;
         let (sender, mut batches) = mpsc::channel::<pb::PullResponse>(WRITE_QUEUE);
         let (volumes, key) = (self.volumes.clone(), self.key.clone());
@@ -176,7 +176,7 @@ impl Pull {
                 }
             }
         };
-        // Both end before the next attempt opens the files again.
+        // Both must finish before the next attempt reopens the files.
         let (written, received) = tokio::join!(written, received);
         let writer = written.context("cannot write the volume")?;
         Ok(received.map(|()| writer)?)
@@ -200,7 +200,7 @@ impl Connection {
     }
 }
 
-/// Checks that the volume fits, and tells the source which files are here. Returns the bytes that these take.
+/// Checks that the volume fits on the disk, and sends the source a list of existing files. Also returns their size.
 fn prepare(root: &Path, total_bytes: u64, requests: &mpsc::Sender<pb::PullRequest>) -> Result<(Writer, u64)> {
     let (present, disk) = (usage(root)?.bytes, rustix::fs::statvfs(root)?);
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
@@ -218,7 +218,7 @@ fn prepare(root: &Path, total_bytes: u64, requests: &mpsc::Sender<pb::PullReques
         bytes += file.encoded_len();
         batch.push(file);
         if bytes >= wire::BATCH_BYTES {
-            // If this fails, the next response says why.
+            // If the send fails, the next response carries the error.
             (bytes, _) = (0, send(std::mem::take(&mut batch)));
         }
     }
@@ -226,7 +226,7 @@ fn prepare(root: &Path, total_bytes: u64, requests: &mpsc::Sender<pb::PullReques
     Ok((Writer::open(root)?, present))
 }
 
-/// Whether the error is one of the connection, or of a source that is restarting.
+/// Whether the error is a connection failure, or comes from a source that is restarting.
 fn is_transient(status: &Status) -> bool {
     !matches!(
         status.code(),

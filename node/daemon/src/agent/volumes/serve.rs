@@ -15,9 +15,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// How long the target's assignment may be ahead of this node's.
 const ASSIGNMENT_LAG: Duration = Duration::from_secs(5);
-/// The largest list of files that a target may send, in bytes: some millions of files, or 10 TiB.
+/// The maximum size of a target's file list, in bytes: enough for several million files, or 10 TiB of data.
 const MANIFEST_BYTES_MAX: usize = 1 << 30;
-/// The messages that may wait for the network.
+/// How many messages may be queued for sending.
 const QUEUE: usize = 8;
 
 /// The gRPC service `VolumeTransfer`.
@@ -101,7 +101,7 @@ impl Source {
         Ok(())
     }
 
-    /// The generation of this node's copy, if the managers move it to the caller.
+    /// The generation of this node's copy, if the managers are moving it to the caller.
     fn is_target_of(&self, volume: Option<&rswarm_control::volume_copies::AssignedVolume>) -> Option<u64> {
         let volume = volume.filter(|volume| volume.role == VolumeRole::Home)?;
         let transfer = volume.transfer.as_ref()?;
@@ -109,7 +109,7 @@ impl Source {
             .then_some(volume.generation)
     }
 
-    /// Waits until the active copy is the current one, and is sealed for this move if that is asked for.
+    /// Waits until the active copy is the current one and, if `sealed` is set, until it is sealed for this move.
     async fn await_copy(&self, sealed: bool) -> Result<(), Status> {
         let (mut assignment, mut changes) = (self.volumes.assignment.clone(), self.volumes.store.changes());
         loop {

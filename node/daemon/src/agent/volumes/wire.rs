@@ -1,4 +1,4 @@
-//! Changes of trees, and lists of files, as messages.
+//! Encodes and decodes directory tree changes and file lists as protobuf messages.
 
 use bytes::{Buf as _, BufMut as _};
 use pb::file_change::{Attribute, Data, Hole, What};
@@ -6,9 +6,9 @@ use pb::pull_request::KnownFile as WireFile;
 use rswarm_containers::volume::sync::{Change, Entry, KnownFile};
 use rswarm_proto::v1 as pb;
 
-/// The size from which a message is sent, in bytes.
+/// A batch is sent once it reaches this size, in bytes.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
-/// An index and a hash.
+/// The size of a block record: an index and a hash.
 const BLOCK_RECORD_BYTES: usize = 24;
 
 pub(super) fn encode(change: Change) -> pb::FileChange {
@@ -64,7 +64,7 @@ pub(super) fn decode(change: pb::FileChange) -> std::io::Result<Change> {
     })
 }
 
-/// A file in parts that each fit into a message.
+/// Encodes a file's entry, split into parts that each fit into a message.
 pub(super) fn encode_file(path: &[u8], file: KnownFile) -> Vec<WireFile> {
     let part = |blocks: &[(u64, u128)]| {
         let mut bytes = Vec::with_capacity(blocks.len() * BLOCK_RECORD_BYTES);

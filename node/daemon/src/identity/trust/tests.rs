@@ -165,8 +165,8 @@ fn a_certificate_from_the_future_is_trusted_and_an_expired_one_is_not() {
     }
     assert!(!meets(&today, &ended) && !meets(&ended, &today));
 
-    // The control port accepts the expired certificate, and managers connect to each other for the log even
-    // with expired ones.
+    // The control port accepts the expired certificate, and managers open Raft connections to each other even with
+    // expired certificates.
     let of = |identity: &Identity| Credentials::of(identity).unwrap();
     for (caller, called) in [(&ended, &today), (&today, &ended), (&ended, &ended)] {
         let port = tls::control_server(of(called), b"t").unwrap();

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// The label of the account's secret. Its value is the CA's directory URL.
 const SERVER_LABEL: &str = "rswarm.acme.account";
-/// The labels with the contact address that the CA has, and with the key id to which the account is bound.
+/// The labels that hold the contact address registered with the CA, and the external account binding (EAB) key ID.
 const EMAIL_LABEL: &str = "rswarm.acme.email";
 const EAB_LABEL: &str = "rswarm.acme.eab-kid";
 
@@ -21,14 +21,14 @@ const EAB_LABEL: &str = "rswarm.acme.eab-kid";
 #[error("ACME account registration failed")]
 pub(super) struct RegistrationFailed;
 
-/// An account that is registered, and not stored yet. A failed write must not register another.
+/// An account that is registered but not yet stored. It is retained so that a failed write does not register another.
 pub(super) struct Unstored {
     acme: Acme,
     credentials: Vec<u8>,
 }
 
 impl Orders {
-    /// The account at a CA, which is registered if there is none. The CA no longer knows the one with the id `lost`.
+    /// Returns the account at a CA, registering one if needed. `lost` is the ID of an account unknown to the CA.
     pub(super) async fn account(&self, acme: &Acme, https: &Https, lost: Option<&str>) -> Result<Account> {
         let mut unstored = self.account.lock().await;
         let state = self.cluster.state();

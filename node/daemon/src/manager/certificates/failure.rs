@@ -1,4 +1,4 @@
-//! Classifies the errors of an order. Only a decision of the CA counts against a host.
+//! Classifies ACME order errors. Only a rejection by the CA counts as a failure for the hostname.
 
 use super::account::RegistrationFailed;
 use super::challenge::Rejection;
@@ -7,7 +7,7 @@ use instant_acme::{Error, Problem};
 use rswarm_control::certificates::OrderError;
 use std::time::Duration;
 
-/// The parts by which Let's Encrypt's messages name a limit of the whole account. RFC 8555 has no field for the scope.
+/// Substrings that identify account-wide rate limits in Let's Encrypt's messages. RFC 8555 has no field for the scope.
 const ACCOUNT_LIMITS: [&str; 2] = ["new-orders-per-account", "too many new orders"];
 
 /// The failure to record; `None` for an error of the cluster itself, after which the order is simply retried. `pause`

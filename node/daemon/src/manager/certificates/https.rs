@@ -14,7 +14,7 @@ use std::time::Duration;
 /// The backoff after a 429 response without `Retry-After`.
 const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
-/// The requests of one order.
+/// The HTTP client for one order.
 #[derive(Clone)]
 pub struct Https {
     client: rswarm_https::Https,

@@ -41,12 +41,12 @@ const CONCURRENT_ORDERS_MAX: usize = 10;
 const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
 /// The delay after a failed write, and between two polls of a state that keeps changing.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The longest sleep, so that a jump of the clock does no lasting harm.
+/// The maximum sleep, which limits the effect of a clock jump.
 const SLEEP_MAX: Duration = Duration::from_secs(10);
-/// The pause after an error of the cluster itself.
+/// The retry delay after an internal cluster error.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The orders of one leader.
+/// Manages ACME orders for one leader.
 #[derive(Clone)]
 pub struct Orders {
     cluster: Cluster,
@@ -62,7 +62,7 @@ pub struct Orders {
 struct Covered(BTreeMap<PayloadId, (Vec<String>, Range<u64>)>);
 
 impl Orders {
-    /// The orders of a manager that leads.
+    /// Creates the order manager for a leader.
     pub fn new(
         cluster: Cluster,
         session_progress: Arc<SessionProgress>,
@@ -72,7 +72,7 @@ impl Orders {
         Self { cluster, session_progress, tables, dialer, account: Arc::default() }
     }
 
-    /// Orders and renews certificates, as long as it is polled.
+    /// Obtains and renews certificates for as long as the future is polled.
     pub async fn keep(self) {
         tokio::select! {
             () = self.keep_ordering() => {}
@@ -165,7 +165,7 @@ impl Orders {
         self.store_certificate(host, pem, valid.end, renew_at, issuer).await
     }
 
-    /// Takes over certificates that an administrator has imported: they are renewed as others are.
+    /// Adopts certificates that an administrator has imported, so that they are renewed like any other.
     async fn adopt(&self) {
         let state = self.cluster.state();
         let imported = state.contents().filter_map(|content| {
@@ -237,7 +237,7 @@ impl Orders {
     ) -> Result<()> {
         let state = self.cluster.state();
         let existing = state.certificate(host).and_then(|existing| state.content(existing.secret?));
-        // A leader that was lost may have stored a certificate, and not recorded it.
+        // A previous leader may have failed after storing the certificate but before recording it.
         let existing = existing.or_else(|| labelled(&state, ACME_LABEL, host));
         let labels = [(CERTIFICATE_LABEL, ""), (ACME_LABEL, host)];
         let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
@@ -283,7 +283,7 @@ impl Orders {
         }
     }
 
-    /// Adds bytes to the log, to which another entry refers soon.
+    /// Appends a payload to the log, for a later entry to reference.
     async fn add(&self, bytes: Vec<u8>) -> Result<PayloadId> {
         match self.cluster.admit(&Request::AddPayload(Opaque(bytes.into()))).await?.0 {
             Answer::Payload(id) => Ok(id),
@@ -327,8 +327,8 @@ impl Covered {
             let (names, valid) = self.0.entry(payload).or_insert_with(|| read().unwrap_or_default());
             match content.labels.get(ACME_LABEL) {
                 None if valid.end > now.0 / 1000 => covered.extend(names.iter().cloned()),
-                // An imported certificate may be for several hosts, or for a domain that the cluster cannot validate. They get
-                // their own when it would be renewed.
+                // An imported certificate may cover several hosts, or a domain that the cluster cannot validate. Those
+                // hosts get their own certificates once it is due for renewal.
                 Some(host) if now < certificates::renewal(host, valid, None) => {
                     let is_internal = certificates::issuer_of(state, host) == Some(Issuer::Internal);
                     let is_renewed = is_internal || certificates::challenge_method(state, host).is_some();

@@ -1,5 +1,5 @@
-//! One ACME order (RFC 8555, section 7.4): creates the order, completes a [challenge](super::proof), and finalizes it.
-//! Each step is recorded before the next, so that another leader can resume it.
+//! One ACME order (RFC 8555, section 7.4): creates the order, completes a [challenge](super::challenge), and finalizes
+//! it. Each step is recorded before the next, so that another leader can resume it.
 
 use super::challenge::{retry_policy, solve_challenge};
 use super::https::Https;

@@ -1,5 +1,5 @@
-//! Polls the CA for when to renew each certificate (ARI, RFC 9773). A CA that has to revoke certificates moves that time
-//! forward.
+//! Polls the CA for when to renew each certificate (ARI, RFC 9773). A CA that has to revoke certificates suggests an
+//! earlier time.
 
 use super::https::Https;
 use super::{ORDER_TIMEOUT, Orders};
@@ -21,10 +21,10 @@ use tokio::time::{Instant, sleep, timeout};
 const TICK: Duration = Duration::from_secs(2);
 /// The bounds of the CA's `Retry-After`. The upper one also applies to a CA without renewal information.
 const POLL_INTERVAL: Range<Duration> = Duration::from_secs(60)..Duration::from_secs(6 * 3600);
-/// The pause after the CA could not be reached.
+/// The retry delay after the CA could not be reached.
 const RETRY: Duration = Duration::from_secs(600);
 
-/// The window in which the CA advises to renew a certificate, in seconds since the epoch, and when to ask again.
+/// The CA's suggested renewal window for a certificate, in seconds since the epoch, and the delay until the next poll.
 pub(super) async fn fetch(account: &Account, pem: &str) -> Option<(Range<u64>, Duration)> {
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
     let id = CertificateIdentifier::try_from(&certificate).ok()?;
@@ -37,7 +37,7 @@ pub(super) async fn fetch(account: &Account, pem: &str) -> Option<(Range<u64>, D
 impl Orders {
     /// Keeps renewal times and the account's contact up to date, as long as it is polled.
     pub(super) async fn follow_ca(&self) {
-        // By the host and the time at which its certificate was issued.
+        // Keyed by the host and its certificate's issue time.
         let mut next_polls: BTreeMap<(String, Timestamp), Instant> = BTreeMap::new();
         let mut failed: Option<(Acme, Instant)> = None;
         loop {
@@ -79,7 +79,7 @@ impl Orders {
         }
     }
 
-    /// Moves a certificate's renewal into the CA's window, and returns when to ask again.
+    /// Moves a certificate's renewal time into the CA's suggested window, and returns the delay until the next poll.
     async fn poll(&self, acme: &Acme, host: &str) -> Result<Duration> {
         let Some(pem) = self.certificate(host) else { return Ok(POLL_INTERVAL.end) };
         let account = self.account(acme, &Https::new()?, None).await?;

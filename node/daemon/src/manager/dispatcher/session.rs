@@ -44,7 +44,7 @@ impl Session {
         tracing::info!(node = %self.node, why, "session closed");
     }
 
-    /// Sends the node its assignment and tables, at once and whenever `wake` announces a change.
+    /// Sends the node its assignment and tables, immediately and whenever `wake` signals a change.
     pub(super) async fn push(&self, wake: &Wake) {
         let tables = &self.leadership.tables;
         // The session is served once the latest delta includes its entry.
@@ -82,7 +82,7 @@ impl Session {
                 in_flight = in_flight.filter(|(generation, until)| {
                     !missed && *taken.borrow() < *generation && Instant::now() < *until
                 });
-                // An urgent change does not wait until the node has confirmed the one before.
+                // An urgent change does not wait for the node to acknowledge the previous one.
                 let is_hurried = wake.take_hurry();
                 let may_follow = is_hurried || in_flight.is_none();
                 let is_news = session_state.edition < latest.number;
@@ -123,8 +123,8 @@ impl Session {
                     None => std::future::pending().await,
                 }
             };
-            // Tasks that are to stop later also wait for confirmations, but of all nodes, and they delay no
-            // other message.
+            // Deferred task stops also wait for acknowledgments, but from all nodes, and without delaying other
+            // messages.
             let ending = session_state.ending();
             let may_end = async {
                 let is_heard = |node| {
@@ -172,7 +172,7 @@ impl Session {
         Ok(())
     }
 
-    /// Sends the node's table, or its changes in these `editions`, and then its assignment in the same way.
+    /// Sends the node's table, or only the changes in `deltas`, and then its assignment in the same way.
     /// The `permit` is released afterward. Returns the generation of the table if one was sent.
     pub(super) async fn send_updates(
         &self,
@@ -205,8 +205,8 @@ impl Session {
         self.send_table(table, index, hurry).await?;
         session_state.edition = latest.number;
         if ends {
-            // A task is asked to stop once no node sends it new connections. A new leader does not know yet
-            // which nodes are alive, so it waits for the short time only.
+            // A task is told to stop once no node routes new connections to it. A new leader does not know yet
+            // which nodes are alive, so it only uses the short timeout.
             self.leadership.session_progress.settled(index, tokio::time::Instant::now(), |_| false).await;
         }
         if let Some(message) = message {

@@ -1,5 +1,5 @@
-//! An authority in the network of a test, beside the two ways to write records in DNS, which are files here: name servers
-//! answer with them, and a provider's API writes them.
+//! An ACME server in a test's network, with the two ways to write DNS records. The records are files here: a DNS server
+//! serves them, and a provider's API writes them.
 
 mod cloudflare;
 mod zone;

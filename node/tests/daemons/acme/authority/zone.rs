@@ -51,7 +51,7 @@ impl Zone {
     }
 }
 
-/// Answers questions for texts, whatever name they are for, at the port of name servers.
+/// Serves the TXT records on port 53, regardless of the queried name.
 pub async fn serve(zone: Zone) {
     let socket = UdpSocket::bind("127.0.0.1:53").await.expect("the port is free");
     let mut question = [0; 512];

@@ -15,21 +15,21 @@ pub(super) struct Measurement {
     pub(super) memory_kib: u32,
 }
 
-/// Measurements by the id of their task. Those of the machine have no id.
+/// Measurements by task ID. The machine's own measurement has an empty ID.
 pub(super) type Measured = BTreeMap<String, Measurement>;
 
 #[derive(Debug)]
 pub(super) struct Rings {
     /// The maximum number of steps retained.
     steps_max: usize,
-    /// The number of the step after the last one.
+    /// The index one past the last step.
     end: u64,
     series: BTreeMap<String, Series>,
 }
 
 #[derive(Debug)]
 struct Series {
-    /// The number of the step after the last value.
+    /// The step index one past the last value.
     end: u64,
     values: VecDeque<Measurement>,
 }
@@ -59,7 +59,7 @@ impl Rings {
         self.end
     }
 
-    /// Adds the measurements of a step. Steps that were left out are gaps.
+    /// Adds the measurements of a step. Skipped steps become gaps.
     pub(super) fn add(&mut self, step: u64, measured: Measured) {
         if step < self.end {
             return;
@@ -107,7 +107,7 @@ impl Rings {
 }
 
 impl Series {
-    /// The mean of what was measured in these steps, if there is anything.
+    /// The mean over these steps, or `None` if they have no samples.
     fn mean(&self, steps: &Range<u64>) -> Option<Measurement> {
         let begin = self.end.saturating_sub(self.values.len() as u64);
         let (mut count, mut milli_cpus, mut memory_kib) = (0, 0, 0);

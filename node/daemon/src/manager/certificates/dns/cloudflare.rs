@@ -9,7 +9,7 @@ use rswarm_https::Https;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// The API of Cloudflare itself.
+/// The URL of Cloudflare's public API.
 const DEFAULT_API_URL: &str = "https://api.cloudflare.com/client/v4";
 /// The TTL of a record, in seconds.
 const TTL_SECS: u32 = 120;
@@ -132,7 +132,7 @@ fn result(status: StatusCode, body: &[u8]) -> Result<Value> {
     Ok(response.result)
 }
 
-/// The domains above a name, the closest first. No zone is a single label.
+/// The parent domains of a name, closest first. Single labels are skipped, since they cannot be zones.
 fn domains(name: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(name), |domain| parent_domain(domain))
         .filter(|domain| !domain.starts_with('_'))

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 /// How much of a command's output is retained for the error message, in bytes.
 const OUTPUT_BYTES_MAX: usize = 4_096;
-/// How long to wait for a running task of the service, which may be as new as the hostname or the leader.
+/// How long to wait for a running task of the service, which may still be starting after a deployment or an election.
 const TASK_START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The first argument of a command.

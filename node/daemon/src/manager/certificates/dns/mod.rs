@@ -15,7 +15,7 @@ use rswarm_control::ids::PayloadId;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How long a change of a record may take.
+/// The timeout for creating or removing a record.
 pub(super) const RECORD_CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The propagation delay to assume if the provider's DNS servers do not respond to the cluster. It doubles with each
 /// failure of the order.
@@ -31,7 +31,7 @@ pub(super) struct Records<'a> {
     /// The name of the records.
     name: String,
     writer: Writer,
-    /// The failures of the order so far.
+    /// How many times the order has failed so far.
     failures: u32,
 }
 
@@ -49,8 +49,8 @@ impl<'a> Records<'a> {
         records
     }
 
-    /// The target of a CNAME, if the provider has its zone. One elsewhere may come from a wildcard record, which a record
-    /// at the name itself overrides. Commands get the name itself, and follow aliases as they see fit.
+    /// The CNAME target, if the provider hosts its zone. A target elsewhere may come from a wildcard record, which a
+    /// record at the name itself overrides. Commands get the original name, and may follow CNAMEs themselves.
     async fn delegation(&self) -> Option<String> {
         let Writer::Provider { name, token, server } = &self.writer else { return None };
         let target = cname::target(&self.name).await?;
