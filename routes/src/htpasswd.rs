@@ -15,7 +15,7 @@ pub fn parse(file: &str) -> Result<BTreeMap<String, String>, String> {
     users(file.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')))
 }
 
-/// The hashes by user. Errors never quote a hash, which may be a plain password.
+/// The hashes by user. Errors never quote a hash, because it may be a plaintext password.
 pub(crate) fn users<'a>(entries: impl Iterator<Item = &'a str>) -> Result<BTreeMap<String, String>, String> {
     let mut users = BTreeMap::new();
     for entry in entries {

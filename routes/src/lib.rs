@@ -1,8 +1,8 @@
 //! HTTP routing: which service handles a request, and with which middlewares.
 //!
 //! A service has [routes](Route): a [rule](Rule) that selects requests, and [middlewares](Middleware) that change or
-//! reject them. Routes come from [Traefik's labels](labels), or from a native address with [options]. A [`Router`] finds
-//! the route of a request. Managers use the same code to explain routes as gateways do to serve them.
+//! reject them. Routes come from [Traefik's labels](labels), or from a native address with [options]. A [`Router`]
+//! finds the route of a request. Managers use the same code to explain routes as gateways do to serve them.
 //!
 //! This crate does no I/O: the gateway handles connections, passwords and certificates.
 

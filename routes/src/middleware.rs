@@ -1,5 +1,5 @@
-//! Middlewares: the steps that a request and its response pass, in the order in which a route lists them. The gateway
-//! runs them.
+//! Middlewares: the steps that a request and its response pass through, in the order in which a route lists them. The
+//! gateway runs them.
 
 use crate::{AddressBlock, PathRewrite, Pattern, Redirect, Target};
 use serde::{Deserialize, Serialize};
@@ -61,7 +61,7 @@ pub struct BasicAuth {
     pub users: BTreeMap<String, String>,
     /// The secret from which the node loads the users.
     pub secret: Option<String>,
-    /// The name that browsers show.
+    /// The realm, which browsers show in the login prompt.
     pub realm: String,
     /// Whether the `Authorization` header is removed.
     pub removes_header: bool,

@@ -38,9 +38,9 @@ pub struct LabelRouter {
     pub rule_length: i64,
     /// The names in `tls.domains`.
     pub domains: Vec<String>,
-    /// Whether labels were enabled by release b9d63a4a, whose ranking then still applies.
+    /// Whether labels were enabled under release b9d63a4a, so that its route precedence still applies.
     pub is_legacy: bool,
-    /// Whether that release did not serve it, so that it publishes nothing until `rswarm http enable` runs again.
+    /// Whether that release did not serve the router. It then stays disabled until `rswarm http enable` runs again.
     pub is_held: bool,
 }
 
@@ -66,7 +66,7 @@ pub struct Target {
     pub port: u16,
     /// The protocol there.
     pub protocol: Protocol,
-    /// Whether the task sees the host that the client has requested.
+    /// Whether the client's `Host` header is passed on to the task.
     pub keeps_host: bool,
 }
 
@@ -77,7 +77,7 @@ pub enum Protocol {
     /// HTTP/1.1.
     #[default]
     Http1,
-    /// HTTP/2 without TLS, as gRPC needs it.
+    /// HTTP/2 without TLS (h2c), as used by gRPC.
     Http2,
     /// HTTP/1.1 over TLS.
     Https,
@@ -106,7 +106,7 @@ impl Route {
         }
     }
 
-    /// Whether both are for the same requests, and neither has a priority over the other.
+    /// Whether both routes match the same requests, and neither takes precedence.
     pub fn collides(&self, other: &Self) -> bool {
         let key = |route: &Self| {
             (route.rule.path.kind == PathMatch::Exact, route.router.as_ref().map_or(0, |it| it.priority))

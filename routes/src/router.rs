@@ -1,11 +1,11 @@
 //! Finds the route of a request.
 //!
 //! Among native routes, the most specific host wins, and then the longest path. Among routes from labels, the highest
-//! priority wins, as in Traefik. If both kinds match, the more specific of the two winners applies. Ties go to the route
-//! that restricts access, and then to the first in the list.
+//! priority wins, as in Traefik. If both kinds match, the more specific of the two winners applies. Ties go to the
+//! route that restricts access, and then to the first in the list.
 //!
-//! Release b9d63a4a ranked all routes as native ones. Until labels are enabled again, that ranking stays, and Traefik's
-//! applies only where it protects a request that would be served to everybody.
+//! Release b9d63a4a ranked all routes like native ones. Until labels are re-enabled, that ranking still applies, and
+//! Traefik's is used only where it protects a request that would otherwise be served unprotected.
 
 use crate::{EntryPoints, HostRule, Matcher, PathMatch, PathRule, Pattern, Request, Route, address};
 use std::cmp::Reverse;
@@ -37,7 +37,7 @@ struct Entry {
     condition: Option<Matcher>,
     entry_points: EntryPoints,
     restricts_access: bool,
-    /// Some servers ignore the case of paths, so a native route protects all spellings.
+    /// Some servers treat paths as case-insensitive, so a protected native route matches any case.
     ignores_case: bool,
     is_legacy: bool,
     owner: usize,
@@ -81,7 +81,7 @@ impl<T> Router<T> {
         router
     }
 
-    /// The owner of the route that a request takes.
+    /// The value associated with the route that matches a request.
     pub fn find(&self, request: &Request<'_>) -> Option<&T> {
         Some(&self.owners[self.entry(request)?.owner])
     }
@@ -272,7 +272,7 @@ mod tests {
         }
     }
 
-    /// The same decision without an index: all routes that fit, in the order of the documentation.
+    /// A reference implementation without an index: it ranks all matching routes in the documented order.
     fn slowly<'a>(routes: &'a [Route], host: &str, path: &str) -> Option<&'a Route> {
         let fits = |route: &&Route| {
             let fits_host = match &route.rule.host {
@@ -292,7 +292,7 @@ mod tests {
             HostRule::Pattern(_) => 2,
             HostRule::Any => 3,
         };
-        // The first of several least elements is taken.
+        // On a tie, the first element wins.
         routes.iter().filter(fits).min_by_key(|route| (kind(route), Reverse(route.rule.path.path.len())))
     }
 

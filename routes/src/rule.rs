@@ -1,5 +1,5 @@
-//! Rules: which hosts and paths belong to a route. Users write `HOST[/PATH]`, and in the host `*` for one label or
-//! for everything.
+//! Rules: which hosts and paths belong to a route. Users write `HOST[/PATH]`. In the host, `*` matches one label, or
+//! any host if it stands alone.
 
 use crate::address;
 use serde::{Deserialize, Serialize};

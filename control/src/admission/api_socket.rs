@@ -7,10 +7,10 @@ use crate::model::{API_LABEL, ApiSocket, ContainerSpec, Mount, ServiceSpec};
 use crate::state::State;
 use std::sync::Arc;
 
-/// Fills in the sockets of a service's containers. `before` is the spec that this one replaces.
+/// Chooses the API socket for each of a service's containers. `before` is the spec that this one replaces.
 ///
-/// A service that mounted its node's Docker socket before the other kinds existed keeps it, because it may depend on
-/// that one.
+/// A service that mounted its node's Docker socket before API roles existed keeps that socket, because it may depend
+/// on it.
 pub(super) fn complete(
     state: &State,
     spec: &mut ServiceSpec,

@@ -30,7 +30,7 @@ pub struct Init {
     pub ca_cert_pem: String,
     /// The key of the root certificate.
     pub ca_key_pem: Secret,
-    /// The tokens that let machines join.
+    /// The join tokens.
     pub tokens: JoinTokens,
     /// The cluster's settings, usually the defaults.
     pub settings: Settings,

@@ -156,7 +156,7 @@ pub(super) fn complete_files(state: &State, spec: &mut ServiceSpec) -> Result<()
 fn complete_file(state: &State, kind: ContentKind, file: &mut ContentFile) -> Result<(), Rejection> {
     let existing = state.content(file.content).filter(|content| content.kind == kind).cloned();
     let has_version = existing.as_ref().is_some_and(|content| content.versions.contains_key(&file.version));
-    // An earlier spec may reference a version that only it retains, or a secret or config that was removed.
+    // An earlier spec may reference a version that nothing else retains, or a secret or config that was removed.
     if file.version != 0 && !has_version && state.needs_payload(file.payload) {
         return Ok(());
     }

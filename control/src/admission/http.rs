@@ -117,8 +117,8 @@ fn check_label_settings(settings: &LabelSettings) -> Result<(), Rejection> {
     evaluated.map(drop).or_else(|error| invalid(format!("the constraints are invalid: {error}")))
 }
 
-/// The routes that no other service may take. Of Traefik's labels, these are the routers that release b9d63a4a served, so
-/// that no deployment that it accepted is rejected now; `status` reports conflicts between the others.
+/// The routes that no other service may claim. Among Traefik routers, only those that release b9d63a4a served are
+/// exclusive, so that deployments valid in that release stay valid. `status` reports conflicts between the others.
 fn exclusive_routes(settings: &Settings, spec: &ServiceSpec) -> Vec<Route> {
     let mut routes: Vec<Route> = spec.endpoint.http.iter().filter_map(|route| route.route().ok()).collect();
     if !http::labels_of(settings, spec).is_empty() {
@@ -202,7 +202,7 @@ mod tests {
         assert_eq!(testbed.words(&create(routed("api", &["b.test", "a.test/api=8080"]))), "done");
         let told = testbed.words(&create(routed("both", &["c.test", "https://c.test=81"])));
         assert!(told.contains("duplicate route c.test"), "{told}");
-        // A change of its other options does not ask for the routes again.
+        // Changing the service's other options does not claim its routes again.
         assert_eq!(testbed.words(&Request::ScaleService { service: "web".into(), replicas: 3 }), "done");
     }
 

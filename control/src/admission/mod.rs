@@ -80,7 +80,7 @@ pub enum Request {
     PauseUpdate { service: String, pause: bool },
     /// A request with the name of its author as the client sent it, for the service's history.
     By { author: String, request: Box<Request> },
-    /// A request that may take data away from services.
+    /// A request with a policy for volume data that services would lose access to.
     WithData { policy: DataPolicy, request: Box<Request> },
     /// Move a volume, or manage its copies.
     ChangeVolume { name: String, action: VolumeAction },
@@ -100,7 +100,7 @@ pub enum Request {
     CreateNetwork(NetworkSpec),
     /// Change whether a network isolates its services from each other.
     UpdateNetwork { network: String, isolated: bool },
-    /// Replace the default network, which nothing may use, by one with this subnet or with a free one of the pools.
+    /// Replace the default network, which must be unused, with one that has this subnet or a free one from the pools.
     ReplaceDefaultNetwork { network: String, subnet: Option<Subnet> },
     /// Remove a network that nothing uses.
     RemoveNetwork { network: String },
@@ -153,7 +153,7 @@ pub fn admit(state: &State, request: &Request, now: Timestamp) -> Admitted {
 }
 
 impl Request {
-    /// The same request, which abandons the data that it would leave behind if `abandons` is set.
+    /// If `abandons` is set, allows the request to abandon volume data that it would strand.
     #[must_use]
     pub fn abandoning_data(self, abandons: bool) -> Self {
         if abandons { Self::WithData { policy: DataPolicy::Abandon, request: Box::new(self) } } else { self }

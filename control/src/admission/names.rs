@@ -165,7 +165,7 @@ mod tests {
     fn a_service_keeps_names_that_it_has_already() {
         let mut testbed = testbed();
         testbed.ask(&create(on(&testbed, "back", "Web", &[]))).expect("the first");
-        // An earlier version has let this service in.
+        // An earlier version admitted this service.
         let request = create(on(&testbed, "back", "other", &[]));
         let (mut changes, _) = admit(&testbed.state, &request, testbed.now).expect("a free name");
         let Some(Change::CreateService(service)) = changes.first_mut() else { panic!("it makes a service") };

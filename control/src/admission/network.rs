@@ -50,7 +50,7 @@ pub(super) fn create(state: &State, spec: &NetworkSpec, now: Timestamp) -> Admit
     Ok((vec![Change::CreateNetwork(Box::new(network))], Answer::Network(id)))
 }
 
-/// The largest packet that a node's link carries, as the node reports it.
+/// The overlay MTU that a node reports for its link.
 fn reported_mtu(description: &Description) -> Option<u32> {
     Some(description.packet_max).filter(|max| *max >= REPORTED_MTU_MIN)
 }
@@ -124,7 +124,7 @@ pub(super) fn remove(state: &State, text: &str) -> Admitted {
     Ok((vec![Change::RemoveNetwork { network: network.id }], Answer::Network(network.id)))
 }
 
-/// Replaces the default network by one with this subnet, or with a free one of the pools.
+/// Replaces the default network with one that has this subnet, or a free subnet from the pools.
 pub(super) fn replace_default(state: &State, text: &str, subnet: Option<Subnet>, now: Timestamp) -> Admitted {
     let cluster = state.cluster().ok_or_else(no_cluster)?;
     let network = find_network(state, text)?;

@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 pub struct NodeUpdate {
     /// The node.
     pub node: String,
-    /// The version from which the change was made; `None` applies to any version.
+    /// The version that the update is based on; `None` overwrites any version.
     pub version: Option<u64>,
     /// The new role.
     pub role: Option<Role>,

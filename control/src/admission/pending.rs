@@ -1,4 +1,4 @@
-//! Specs that [wait](PendingSpec) for dependencies: how they take effect, and what other requests do to them.
+//! [Pending specs](PendingSpec), which wait for dependencies: how they are activated, and how requests affect them.
 
 use super::{Admitted, Answer, DataPolicy, Rejection, addresses, data_guard, find_service, service};
 use crate::model::{PendingSpec, Service, ServiceSpec, dependency_order};
@@ -37,7 +37,7 @@ pub(super) fn follow(state: &State, (mut changes, response): (Vec<Change>, Answe
     if let Some(Change::UpdateService { service, spec, .. }) = changes.first()
         && let Some(old) = state.service(*service)
     {
-        // Neither of these is the migration for which a pending spec waits.
+        // Dependents can no longer get the migration they wait for if it is stopped, or replaced after a rollback.
         let is_stopped = spec.mode.replicas() == Some(0);
         let is_lost = |waiting: &Service| is_stopped || is_undone(old, waiting) && spec.task != old.spec.task;
         changes.extend(cancel_dependents(state, [old.spec.name.as_str()].into(), is_lost));

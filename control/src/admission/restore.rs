@@ -46,8 +46,8 @@ pub struct Restored {
     pub seat: RaftId,
 }
 
-/// Restores a backup with `bootstrap_node` as its only manager. The cluster epoch `incarnation` must exceed the backup's.
-/// The former nodes stay in the cluster, outside the Raft group, until they rejoin or are removed.
+/// Restores a backup with `bootstrap_node` as its only manager. The cluster epoch `incarnation` must exceed the
+/// backup's. The former nodes stay in the cluster, outside the Raft group, until they rejoin or are removed.
 ///
 /// # Errors
 /// If the backup contains no cluster, or the bootstrap node's address is invalid.

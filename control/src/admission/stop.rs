@@ -52,7 +52,7 @@ mod tests {
         with_task(spec("web", replicas), |task| task.containers[0].stop_grace = grace)
     }
 
-    /// A cluster with a service of two tasks, each of which has an hour to stop.
+    /// A cluster with a service of two tasks, each with a stop grace period of one hour.
     fn testbed() -> Testbed {
         let mut testbed = crate::testing::testbed();
         testbed.service(web(2, HOUR));
@@ -71,7 +71,7 @@ mod tests {
         testbed.words(&Request::RemoveServiceWithin { service: "web".into(), stop_grace })
     }
 
-    /// The time that each stopping task has, in seconds.
+    /// The grace period of each stopping task, in seconds.
     fn graces(testbed: &Testbed) -> Vec<u64> {
         let stopping = testbed.state.tasks().filter(|task| task.is_live() && !task.is_wanted());
         stopping.filter_map(|task| task.spec.stop_grace()).map(|grace| grace.as_secs()).collect()
@@ -108,7 +108,7 @@ mod tests {
         assert_eq!(graces(&testbed), [3600, 3600]);
         testbed.service(web(1, HOUR));
         testbed.settle();
-        // The name now means the new service.
+        // The name now refers to the new service.
         assert_eq!(remove(&mut testbed, SECOND * 9), "done");
         assert_eq!(testbed.state.services().count(), 0);
         let mut left = graces(&testbed);

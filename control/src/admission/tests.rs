@@ -452,12 +452,12 @@ fn a_repeated_request_is_answered_and_not_carried_out_again() {
     let create = |name: &str| Request::CreateService { spec: spec(name, 1), networks: vec![] };
     let (changes, response) =
         admit_once(&testbed.state, id, &create("web"), testbed.now).expect("it can be made");
-    // Two leaders have decided on the request, and both proposals reach the log.
+    // Two leaders admitted the same request, and both proposals reach the log.
     testbed.commit(changes.clone()).expect("the first");
     testbed.commit(changes).expect_err("the second is stale");
     assert_eq!(testbed.state.services().count(), 1);
     assert_eq!(admit_once(&testbed.state, id, &create("web"), testbed.now), Ok((vec![], response)));
-    // The answer stays the same after the service is gone, whatever the retry contains.
+    // The response stays the same after the service is removed, regardless of what the retry contains.
     testbed.ask(&Request::RemoveService { service: "web".into() }).expect("it is there");
     assert_eq!(admit_once(&testbed.state, id, &create("other"), testbed.now), Ok((vec![], response)));
     let again =

@@ -1,4 +1,4 @@
-//! The [uploads](Upload) in requests: which are new, and which one a volume follows afterwards.
+//! Tracks the [uploads](Upload) in requests: which ones are new, and which one is merged into each volume.
 
 use super::{Request, find_release, find_service};
 use crate::model::{DeclaredSet, Mount, ServiceSpec, Upload};
@@ -8,13 +8,14 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The upload that a set has for a volume. A release also lists older ones, of services that its deployment did not name.
+/// The set's upload for a volume. The first match wins, because a release also lists older uploads from services that
+/// its deployment omitted.
 fn of_set<'a>(set: &'a DeclaredSet, volume: &str) -> Option<&'a Upload> {
     let mut all = set.services.iter().flat_map(|service| of_spec(&service.spec.task));
     all.find(|(name, _)| *name == volume).map(|(_, upload)| upload)
 }
 
-/// Makes the set's uploads the newest of their volumes in the spec of one of its services.
+/// Puts the set's uploads into a service's spec, with sequence numbers that make them the newest for their volumes.
 pub(super) fn order(state: &State, set: &DeclaredSet, spec: &mut ServiceSpec) {
     for (volume, upload) in uploads_mut(spec) {
         if let Some(wanted) = of_set(set, volume).filter(|_| !volume.is_empty()) {
@@ -68,7 +69,7 @@ fn is_nested(outer: &Mount, inner: &Mount) -> bool {
 }
 
 fn uploads_mut(spec: &mut ServiceSpec) -> impl Iterator<Item = (&str, &mut Upload)> {
-    // Other specs stay shared.
+    // Avoid `Arc::make_mut` on specs without uploads, so that they stay shared.
     let has_uploads = of_spec(&spec.task).next().is_some();
     let task = has_uploads.then_some(&mut spec.task).map(Arc::make_mut);
     let mounts =
@@ -79,7 +80,7 @@ fn uploads_mut(spec: &mut ServiceSpec) -> impl Iterator<Item = (&str, &mut Uploa
     })
 }
 
-/// The uploads that a request would mount and that services do not have yet, each with its volume.
+/// The uploads that a request would mount and that no service has yet, each with its volume.
 pub fn introduced(state: &State, request: &Request) -> Vec<(String, Upload)> {
     let of_service = |spec: &ServiceSpec| {
         let new = of_spec(&spec.task).filter(|own| !current(state).any(|other| other == *own));

@@ -244,7 +244,7 @@ fn container(spec: &ContainerSpec) -> Result<(), Rejection> {
     files::check(spec)
 }
 
-/// A volume's name by Docker's rule, or a template, whose result the node checks.
+/// Whether this is a valid Docker volume name, or a template, which the node validates after expanding it.
 fn is_volume(name: &str) -> bool {
     let word = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-');
     let plain = (2..=128).contains(&name.len())

@@ -86,7 +86,7 @@ fn begin_move(
     let (name, copies) = (volume.name.clone(), index.copies(&volume.name));
     let mut transaction = Transaction::new(state.clone(), state.index() + 1, now);
     let mut changes = Vec::new();
-    // A volume that no service has written to has no home node yet, but the choice may be unambiguous.
+    // A volume that no service has written to has no home node yet. If it has only one active copy, use that.
     let active: Vec<_> = copies.iter().filter(|(_, copy)| copy.location == CopyLocation::Active).collect();
     if let [(node, copy)] = active[..]
         && volume.scope != VolumeScope::Single

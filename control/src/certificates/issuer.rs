@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 /// The secret with the root certificate of the cluster's own CA, and its key. It also has a label of this name.
 pub const INTERNAL_CA_SECRET: &str = "rswarm.internal-ca";
-/// The domains that are not in public DNS: those of RFC 6761, RFC 6762 and RFC 8375, and customary ones that ICANN does not
-/// delegate. The cluster's CA is constrained to them.
+/// The domains that are not in public DNS: those of RFC 6761, RFC 6762 and RFC 8375, and customary ones that ICANN does
+/// not delegate. The cluster's CA is name-constrained to them.
 pub const PRIVATE_DOMAINS: [&str; 11] = [
     "corp",
     "example",
@@ -100,8 +100,8 @@ pub fn internal_ca(state: &State) -> Option<&Arc<Content>> {
         .filter(|it| it.labels.contains_key(INTERNAL_CA_SECRET))
 }
 
-/// The changes of certificates when the settings change. The orders, failures and limits of one CA or account say nothing
-/// about another. Certificates whose CA was not recorded are taken to be from the former one, so that they are reissued.
+/// Updates certificate records when the settings change. Orders, failures and rate limits do not carry over to another
+/// CA or account. Certificates without a recorded CA are attributed to the previous one, so that they are reissued.
 pub(crate) fn follow_settings(state: &State, before: &Settings, after: &Settings) -> Vec<Change> {
     let changed = state.certificates().filter_map(|record| {
         let (was, is) = (issuer(state, before, &record.host).ok(), issuer(state, after, &record.host).ok());

@@ -48,12 +48,12 @@ const HOST_CHARS: usize = 50;
 /// The work on certificates that is due.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Due {
-    /// The hosts whose orders start or continue now. Those with the fewest failures come first, so that misconfigured hosts
-    /// do not exhaust the rate limit, and then those without a certificate.
+    /// The hosts whose orders start or continue now. Those with the fewest failures come first, so that misconfigured
+    /// hosts do not exhaust the rate limit, and then those without a certificate.
     pub hosts: Vec<String>,
     /// The hosts that have had no route for a long time, and whose certificate is deleted.
     pub gone: Vec<String>,
-    /// When more will be due.
+    /// When the next work is due.
     pub next: Option<Timestamp>,
 }
 
@@ -100,7 +100,7 @@ impl Due {
     }
 }
 
-/// The hosts for which the cluster orders certificates: those that routes with TLS name.
+/// The hosts for which the cluster obtains certificates: those of its TLS routes.
 fn hosts(state: &State, covered: &BTreeSet<String>) -> BTreeSet<String> {
     if !state.cluster().is_some_and(|it| it.settings.acme.is_some() || it.settings.http.internal_ca.is_some())
     {
@@ -114,7 +114,7 @@ fn hosts(state: &State, covered: &BTreeSet<String>) -> BTreeSet<String> {
     let routes = all.iter().flat_map(|routed| &routed.routes).filter(|route| is_published_with_tls(route));
     let hosts = routes.flat_map(|route| {
         let name = name_of(route);
-        // `tls.domains` asks for wildcards, and names the hosts of a rule that has only a pattern.
+        // `tls.domains` requests wildcards, and lists the hosts for a rule that has only a pattern.
         let domains = route.router.iter().flat_map(|router| &router.domains);
         let is_wanted = |domain: &&String| {
             let is_valid = domain
@@ -126,7 +126,7 @@ fn hosts(state: &State, covered: &BTreeSet<String>) -> BTreeSet<String> {
     });
     let mut hosts: BTreeSet<String> =
         hosts.filter(|host| !is_covered(host) && issuer_of(state, host).is_some()).collect();
-    // A domain's certificate is renewed for its hosts, too.
+    // An existing wildcard certificate keeps being renewed as long as a route uses one of its hosts.
     let domains = hosts.iter().filter_map(|host| host.split_once('.')).map(|(_, domain)| domain);
     let domains: BTreeSet<String> = domains.map(|domain| format!("{WILDCARD}{domain}")).collect();
     let is_kept = |domain: &String| {
@@ -156,7 +156,7 @@ pub fn name_of(route: &Route) -> Option<String> {
     }
 }
 
-/// A certificate makes a hostname public, so a router that an upgrade holds back gets none.
+/// Certificate Transparency makes hostnames public, so a router held back after an upgrade gets no certificate.
 fn is_published_with_tls(route: &Route) -> bool {
     route.entry_points.accept(true) && route.router.as_ref().is_none_or(|router| !router.is_held)
 }
@@ -176,7 +176,7 @@ fn is_current(state: &State, record: &HostCertificate) -> bool {
     is_there(state, record) && !record.is_requested && issuer_of(state, &record.host).is_none_or(is_from)
 }
 
-/// The rate limit for which the order of a host without a failure waits.
+/// The rate limit that delays the order for a host that has not failed itself, if any.
 pub fn waits_for(state: &State, host: &str, now: Timestamp) -> Option<String> {
     let failures = state.certificates().filter_map(|record| record.failure.as_ref());
     let closing = failures.filter(|it| it.for_all && it.retry_at > now).max_by_key(|it| it.retry_at);
@@ -265,7 +265,7 @@ pub fn challenge_method(state: &State, host: &str) -> Option<ChallengeMethod> {
     let mut challenges: Vec<ChallengeMethod> = [by_dns, by_http, by_tls].into_iter().flatten().collect();
     let failures = |record: &HostCertificate| match &record.failure {
         Some(failure) => failure.count as usize,
-        // `rswarm http renew` clears the failure, so the orders that led to no certificate count instead.
+        // `rswarm http renew` clears the failure, so count the unsuccessful orders instead.
         None if record.is_requested => {
             let orders = record.ordered.iter().filter(|at| **at > record.issued_at).count();
             orders.saturating_sub(usize::from(record.order.is_some()))

@@ -1,4 +1,4 @@
-//! The progress of an order, each step as a new record of its host.
+//! The progress of an ACME order. Each step produces a new version of the host's certificate record.
 
 use super::DAY;
 use crate::ids::{ContentId, PayloadId};
@@ -17,10 +17,10 @@ const BACKOFF_MAX: Duration = Duration::from_secs(6 * 3600);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(8 * 24 * 3600);
 /// The bounds of the backoff after a transient failure.
 const TRANSIENT_BACKOFF: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(300);
-/// The cooldown after the second order of a day. Each further order makes it four times as long, so that a CA that always
-/// advises to renew at once gets few orders.
+/// The cooldown after the second order of a day. Each further order quadruples it, which limits the orders placed with
+/// a CA that always suggests immediate renewal.
 const COOLDOWN_MIN: Duration = Duration::from_secs(600);
-/// The longest cooldown. Let's Encrypt allows another equal certificate every 34 hours.
+/// The longest cooldown. Let's Encrypt allows one more duplicate certificate every 34 hours.
 const COOLDOWN_MAX: Duration = Duration::from_secs(34 * 3600);
 /// Maximum length of a failure message, in characters.
 const REASON_MAX: usize = 1_000;
@@ -38,7 +38,7 @@ pub struct OrderError {
     pub is_final: bool,
     /// Whether the pause applies to the whole account, and not only to this host or its domain.
     pub for_all: bool,
-    /// Whether the CA has not decided anything, such as when it cannot be reached.
+    /// Whether the failure is transient rather than a decision by the CA, such as when the CA is unreachable.
     pub is_transient: bool,
 }
 
@@ -48,7 +48,7 @@ impl HostCertificate {
         Self { host: host.to_owned(), ..Self::default() }
     }
 
-    /// The change that records this. The version is that of the record from which this was made.
+    /// The change that stores this record, conditional on the version that it was derived from.
     pub fn change(self) -> Change {
         Change::SetCertificate {
             host: self.host.clone(),
@@ -94,7 +94,7 @@ impl HostCertificate {
                 .map(|c| if c.is_control() { ' ' } else { c })
                 .take(REASON_MAX)
                 .collect(),
-            // Other hosts do not wait because this one has failed often.
+            // This host's exponential backoff must not delay other hosts.
             retry_at: now.after(if for_all {
                 retry_after.max(TRANSIENT_BACKOFF.start)
             } else {
@@ -123,7 +123,7 @@ impl HostCertificate {
         self
     }
 
-    /// The record without what managers of a lower level cannot store.
+    /// Strips the fields that managers at a lower feature level cannot store.
     pub fn at_level(mut self, level: u32) -> Self {
         if level < level::HTTP_OPTIONS {
             self.issuer.clear();

@@ -40,7 +40,7 @@ fn answer(host: &str) -> ChallengeAnswer {
     ChallengeAnswer { host: host.into(), token: "t".into(), text: "t.thumb".into(), by_tls: false }
 }
 
-/// The answers on a node that has followed the differences since `before`.
+/// The challenge responses on a node that has applied the deltas since `before`.
 fn followed(before: &State, after: &State, node: NodeId) -> Vec<ChallengeAnswer> {
     let mut directory = endpoints::Directory::default();
     let record = endpoints::parts([], true).into_iter().map(|part| endpoints::whole(before, part));

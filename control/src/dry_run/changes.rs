@@ -40,7 +40,7 @@ pub struct ValueChange {
     pub after: String,
 }
 
-/// The changes between two states, of which `differences` has the complete list.
+/// The human-readable changes between two states. `differences` is the complete raw diff.
 pub(super) fn between(before: &State, after: &State, differences: &[Difference]) -> Vec<ObjectChange> {
     let mut by_object: BTreeMap<&str, Vec<&Difference>> = BTreeMap::new();
     for difference in differences {

@@ -1,4 +1,4 @@
-//! A service's spec under the keys of Compose files. Settings that Compose lacks have rswarm's `x-` keys or flag names.
+//! Renders a service's spec with Compose file keys. Settings that Compose lacks use rswarm's `x-` keys or flag names.
 //!
 //! Structs are destructured without `..`, so a new field does not compile until plans show it.
 
@@ -27,7 +27,7 @@ impl Entry {
         Self { key: key.to_owned(), text: value.to_string(), detail: String::new(), is_item: false }
     }
 
-    /// The key that two entries have in common if one is a change of the other.
+    /// The key by which an old and a new entry are matched.
     pub(super) fn identity(&self) -> (&str, &str) {
         (&self.key, if self.is_item { &self.text } else { "" })
     }

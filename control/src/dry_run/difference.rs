@@ -63,7 +63,7 @@ struct OpenBracket {
     count: usize,
 }
 
-/// The value at the end of each path, from a value printed over several lines.
+/// Extracts each leaf value with its path from pretty-printed `Debug` output.
 fn leaves(text: &str) -> Vec<(String, String)> {
     let mut leaves = Vec::new();
     let mut open: Vec<OpenBracket> = Vec::new();

@@ -117,8 +117,8 @@ pub fn simulate(state: &State, request: &Request, now: Timestamp) -> Result<(Out
 }
 
 impl Outcome {
-    /// Describes how a new outcome of the same request differs from this one; `None` if no difference
-    /// matters. Reservations and times do not.
+    /// Describes how a new outcome of the same request differs from this one; `None` if there is no relevant
+    /// difference. Reservations and durations are ignored.
     pub fn moved(&self, now: &Self) -> Option<String> {
         if let Some(other) = other(&self.differences, &now.differences) {
             return Some(format!("its changes are no longer the same: {other}"));

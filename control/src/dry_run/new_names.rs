@@ -1,11 +1,11 @@
-//! Names instead of the ids of new objects. An id depends on the objects that were created before, so a plan that is
-//! applied later would seem to change something else.
+//! Replaces the ids of new objects with their names. An id depends on the objects that were created before, so a plan
+//! that is applied later would otherwise appear to have changed.
 
 use super::difference::Difference;
 use crate::state::State;
 use std::collections::BTreeMap;
 
-/// The differences with the names of the networks, secrets and configs that only `requested` has.
+/// Substitutes names for the ids of the networks, secrets and configs that exist only in `requested`.
 pub(super) fn instead_of_ids(before: &State, requested: &State, mut all: Vec<Difference>) -> Vec<Difference> {
     let networks = requested.networks().filter(|network| before.network(network.id).is_none());
     let networks = networks.map(|network| (network.id.to_string(), network.name.clone()));

@@ -30,7 +30,7 @@ pub(super) struct Simulation {
     /// When a service was last changed.
     worked: Timestamp,
     control_loop: ControlLoop,
-    /// How often services have stopped waiting for their dependencies.
+    /// Number of rounds in which services waiting for dependencies were unblocked.
     waves: usize,
     /// Services whose tasks have changed.
     moved: BTreeSet<ServiceId>,
@@ -64,7 +64,7 @@ impl Simulation {
         &self.state
     }
 
-    /// The time until nothing was left to do.
+    /// The simulated time that the cluster took to converge.
     pub(super) fn took(&self) -> Duration {
         self.worked.since(self.began)
     }
@@ -141,7 +141,7 @@ impl Simulation {
         false
     }
 
-    /// Lets gated services proceed. Returns whether any has.
+    /// Unblocks services that are waiting for dependencies. Returns whether there were any.
     fn open_gates(&mut self, may_proceed: fn(&State, &Service) -> bool) -> bool {
         let gated = self.state.services().filter(|it| it.is_gated() && may_proceed(&self.state, it));
         let (gated, waves, mut has_opened): (Vec<Arc<Service>>, _, _) =

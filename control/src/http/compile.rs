@@ -84,13 +84,13 @@ fn is_forward_auth(middleware: &Middleware) -> bool {
     matches!(middleware, Middleware::ForwardAuth(_))
 }
 
-/// Whether a task gets the route's requests under the path that the client sent.
+/// Whether the route forwards requests to a task with the path unchanged.
 fn passes_requests_on(route: &Route) -> bool {
     route.reaches_tasks() && !route.middlewares.iter().any(|it| matches!(it, Middleware::Rewrite(_)))
 }
 
-/// The service that a forward auth URL stands for. Its host is a service of the user's stack or of the cluster, a name on
-/// the networks of the user or of the service that defines the middleware, or the host of a route.
+/// Resolves a forward auth URL to a service. The host may be a service in the stack of `user` or in the cluster, a name
+/// on the networks of `user` or of the service that defines the middleware, or the host of a route.
 fn resolve<'a>(
     auth: &ForwardAuth,
     user: &Candidate<'a>,
@@ -118,7 +118,7 @@ fn resolve<'a>(
     route.copied().filter(|(name, _)| port == default.0 && is_named(name)).ok_or_else(unresolved)
 }
 
-/// The services that a name stands for, as `client` sees it.
+/// The services that a name resolves to for `client`.
 fn look_up<'a>(host: &str, client: &Candidate<'_>, all: &[Candidate<'a>]) -> Vec<&'a str> {
     let in_stack = client.name.split_once('_').map(|(stack, _)| format!("{stack}_{host}"));
     let named = |name: &str| all.iter().find(|it| it.name.eq_ignore_ascii_case(name));

@@ -1,7 +1,7 @@
 //! The HTTP routes of services: native ones, and, once an administrator has enabled them, those in Traefik's labels.
 //!
-//! The leader sends each node the [`HttpSource`] of every routed service. Nodes and managers then derive the same routes
-//! from these with [`compile`].
+//! The leader sends each node the [`HttpSource`] of every routed service. Nodes and managers then derive the same
+//! routes from these with [`compile`].
 
 mod compile;
 mod source;
@@ -17,10 +17,10 @@ use rswarm_routes::{Route, Router};
 
 /// The port of HTTPS.
 pub const TLS_PORT: u16 = 443;
-/// The ports on which gateways listen, without and with TLS. A service that publishes one of them keeps it.
+/// The ports on which gateways listen, without and with TLS. A service that publishes one of them takes precedence.
 pub const PORTS: [u16; 2] = [80, TLS_PORT];
 
-/// A service with routes, or with labels about them.
+/// A service with routes or routing labels.
 #[derive(Clone, Debug)]
 pub struct Routed<'a> {
     /// The service.

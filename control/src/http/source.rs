@@ -1,4 +1,4 @@
-//! The parts of a service and of the cluster's settings from which its routes follow.
+//! The parts of a service and of the cluster's settings from which its routes are derived.
 
 use crate::ids::NetworkId;
 use crate::model::{
@@ -15,7 +15,7 @@ pub struct HttpSource {
     pub routes: Vec<HttpRoute>,
     /// Its labels for Traefik, if they apply.
     pub labels: Labels,
-    /// The cluster's settings. They travel with each service, so that a node never combines old ones with new labels.
+    /// The cluster's settings. They are sent with each service, so that a node never combines old ones with new labels.
     pub settings: HttpSettings,
     /// The lowest port that it exposes or publishes; 0 without one.
     pub port: u16,
@@ -24,7 +24,7 @@ pub struct HttpSource {
 }
 
 impl HttpSource {
-    /// The source of a service; `None` if gateways need not know it.
+    /// The source of a service; `None` if gateways do not need the service.
     pub fn of(state: &State, settings: &Settings, service: &Service) -> Option<Self> {
         if !is_routed(state, settings, service) {
             return None;
@@ -47,12 +47,13 @@ impl HttpSource {
         })
     }
 
-    /// The source that a leader of release b9d63a4a means by these routes and labels.
+    /// Builds the source from the routes and labels that a leader running release b9d63a4a sends.
     pub fn from_released(routes: &[HttpRoute], labels: &Labels) -> Self {
         Self { routes: routes.to_vec(), labels: labels.clone(), ..Self::default() }
     }
 
-    /// The routes and labels that a node of release b9d63a4a may see. It would serve others without their protection.
+    /// The routes and labels that are safe to send to a node running release b9d63a4a, which would serve the others
+    /// unprotected.
     pub fn for_released(&self) -> (Vec<HttpRoute>, Labels) {
         match self.routes.iter().all(|route| route.options.is_empty()) {
             true if self.settings.labels.is_none() => (self.routes.clone(), self.labels.clone()),
@@ -62,7 +63,7 @@ impl HttpSource {
     }
 }
 
-/// Whether gateways need to know a service: it has routes or labels about them, or authorizes the requests of others.
+/// Whether gateways need a service: it has routes or routing labels, or is a forward auth server for others.
 pub fn is_routed(state: &State, settings: &Settings, service: &Service) -> bool {
     let spec = &service.spec;
     let is_auth_server = || {

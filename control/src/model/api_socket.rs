@@ -3,7 +3,7 @@
 
 use super::{ContainerSpec, Labels, Mount};
 
-/// The label of a service, or of its containers, with the name of an [`ApiSocket`].
+/// The service or container label that selects an [`ApiSocket`] by name.
 pub const API_LABEL: &str = "rswarm.api";
 
 /// The paths of the node's Docker socket.
@@ -54,7 +54,7 @@ impl Mount {
         matches!(self, Self::Bind { source, .. } if DOCKER_SOCKETS.contains(&source.as_str()))
     }
 
-    /// Whether this mounts the socket at which rswarm serves Docker's API to the node itself.
+    /// Whether this mounts the host socket on which rswarm serves the Docker API.
     pub fn is_rswarm_socket(&self) -> bool {
         self.host_path().is_some_and(|path| path == ["run", "rswarm", SOCKET_NAME])
     }
@@ -93,7 +93,7 @@ impl ContainerSpec {
             && (mount.is_docker_socket() || self.profile.replaces_any_socket && mount.is_any_socket())
     }
 
-    /// Whether the container mounts a socket for Docker's API read-only, and so expects to change nothing there.
+    /// Whether the container mounts a Docker API socket read-only, and so expects read-only access.
     pub fn has_read_only_socket(&self) -> bool {
         let is_read_only = |mount: &&Mount| matches!(mount, Mount::Bind { read_only: true, .. });
         self.mounts.iter().filter(is_read_only).any(|it| it.is_docker_socket() || it.is_rswarm_socket())

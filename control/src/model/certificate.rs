@@ -28,7 +28,7 @@ impl Acme {
 }
 
 declare! {
-    /// The certificate of a host, with its order while there is one.
+    /// The certificate of a host, and its ACME order if one is in progress.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct HostCertificate [level 6] [wire store::HostCertificate] {
         /// The host.
@@ -43,7 +43,7 @@ declare! {
         pub expires_at: Timestamp [wire expires_at_ms],
         /// When it is renewed; zero without one.
         pub renew_at: Timestamp [wire renew_at_ms],
-        /// The times of the orders of the last day, oldest first.
+        /// The times of the orders placed in the last day, oldest first.
         pub ordered: Vec<Timestamp> [wire ordered_ms],
         /// The order in progress.
         pub order: Option<CertificateOrder>,
@@ -108,7 +108,7 @@ declare! {
 }
 
 impl OrderFailure {
-    /// Time after which the failures of a renewal need an administrator.
+    /// How long a renewal may keep failing before it needs an administrator's attention.
     const LASTING: Duration = Duration::from_secs(2 * 24 * 3600);
 
     /// Whether orders have failed for days.

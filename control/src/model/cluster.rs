@@ -16,22 +16,22 @@ declare! {
     pub struct Cluster [level 1] {
         /// The cluster's id, derived from the seed like every other id.
         pub id: ClusterId,
-        /// Version and age.
+        /// Version and timestamps.
         pub meta: Meta,
         /// The cluster's display name; never used for lookups.
         pub name: String,
         /// The random seed from `init` that makes the ids of two clusters differ.
         pub id_seed: u64,
-        /// The root certificate that every node trusts and join tokens name.
+        /// The root certificate that every node trusts and that join tokens pin.
         pub ca_cert_pem: String,
         /// The key of the root certificate. It signs nodes' certificates until a rotation hands that over to the
         /// next root. Only on managers.
         pub ca_key_pem: Secret,
-        /// The tokens that let machines join.
+        /// The join tokens.
         pub tokens: JoinTokens,
         /// Settings that administrators may change.
         pub settings: Settings,
-        /// The network of services that name none.
+        /// The network for services that do not specify one.
         pub default_network: NetworkId,
         /// The cluster epoch. Incremented when the cluster is rebuilt from a backup or from one manager, so that nodes
         /// notice.
@@ -65,7 +65,7 @@ declare! {
         pub signs: bool,
         /// The nodes that have confirmed that they trust the next root.
         pub trusted_by: BTreeSet<NodeId>,
-        /// The nodes that have confirmed a certificate of the next root.
+        /// The nodes that have confirmed that their certificate is issued by the next root.
         pub moved: BTreeSet<NodeId>,
     }
 }
@@ -98,7 +98,7 @@ declare! {
         /// `None` if automatic rebalancing is off. Otherwise services are rebalanced when a node returns after this
         /// time; earlier returns have been handled.
         pub rebalance_since: Option<Timestamp> [level 3] [wire rebalance_since_ms],
-        /// Whether Traefik's labels of services are [routes](crate::http).
+        /// Whether Traefik labels on services define [routes](crate::http).
         pub http_labels: bool [level 6],
         /// The ACME CA that issues certificates for the hosts of routes; `None` if ACME is off.
         pub acme: Option<Acme> [level 6],

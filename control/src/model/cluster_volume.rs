@@ -18,7 +18,7 @@ declare! {
         pub scope: VolumeScope,
         /// Whether the volume has a home, and why not.
         pub state: VolumeState,
-        /// The node with the current copy. With another scope than `single`, the node that tasks prefer.
+        /// The home node, which has the current copy. For scopes other than `single`, the node that tasks prefer.
         pub home: Option<NodeId>,
         /// Identifies the current copy. Derived from the time, so that a restored cluster does not reuse one.
         pub generation: u64,
@@ -32,17 +32,17 @@ declare! {
         pub placed_at: Timestamp [wire placed_at_ms],
         /// The hostname of the last home, while the volume has none.
         pub former_home: String,
-        /// Whether several slots wait for the volume to get a home.
+        /// Whether several slots are waiting for a home node to be chosen.
         pub has_group: bool,
         /// The move in progress.
         pub transfer: Option<VolumeMove>,
-        /// The generation of the last move that was aborted. Only this lets the home unseal its copy.
+        /// The generation of the last aborted move. The home node unseals its copy only when it sees this.
         pub aborted: u64,
         /// Why the last move failed; empty if it did not.
         pub failure: String,
         /// When the last move failed.
         pub failed_at: Timestamp [wire failed_at_ms],
-        /// Stale copies for which it has been decided whether to keep or delete them.
+        /// Stale copies that have been marked to be kept or deleted.
         pub stale: Vec<StaleCopy>,
         /// Describes data that was abandoned, until a user dismisses it.
         pub notice: String,
@@ -125,7 +125,7 @@ declare! {
     /// The nodes on which a mount has the same data.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub enum VolumeScope [level 7] {
-        /// Not declared: it follows from the services that use the mount.
+        /// Not declared; inferred from the services that use the mount.
         #[default]
         Auto = "auto" [level 0],
         /// One node has the current copy.
@@ -145,7 +145,7 @@ declare! {
         Unplaced = "unplaced",
         /// The home is known.
         Placed = "placed",
-        /// Several copies exist, and nothing shows yet which is current.
+        /// Several copies exist, and it is not yet known which one is current.
         Undecided = "undecided",
         /// The copies contradict the cluster's record, so only a user can choose one.
         Conflicted = "conflicted",
@@ -155,7 +155,7 @@ declare! {
 }
 
 declare! {
-    /// Where a volume's home gets the current copy from. A copy that is in the way becomes stale.
+    /// Where a volume's home node gets the current copy from. Any other copy under that name becomes stale.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum VolumeOrigin [level 7] [wire VolumeOrigin] {
         /// The copy that the node has, or else an empty one.
@@ -194,9 +194,9 @@ declare! {
         pub node: NodeId,
         /// The copy's generation.
         pub generation: u64,
-        /// When the copy is deleted, if a move has left it.
+        /// When the copy is deleted, if it was left behind by a move.
         pub expires_at: Option<Timestamp> [wire expires_at_ms],
-        /// Whether the node is to delete it now.
+        /// Whether the node should delete it now.
         pub discard: bool,
     }
 }
@@ -226,11 +226,11 @@ declare! {
         pub empty: bool,
         /// Whether the files are on a device, in a directory or on a server that the volume's options name.
         pub has_options: bool,
-        /// The generation of the move for which the copy was closed to containers; 0 if it is open.
+        /// The generation of the move for which the copy was sealed (closed to containers); 0 if it is not sealed.
         pub sealed_for: u64,
         /// The progress of an incoming copy.
         pub stage: MoveStage,
-        /// How long the round took after which an incoming copy had caught up.
+        /// The duration of the copy round in which an incoming copy caught up.
         pub last_round: Duration [wire last_round_ns],
         /// Why an incoming copy has failed.
         pub error: String,
@@ -246,7 +246,7 @@ declare! {
         /// Under the volume's name, where containers mount it.
         #[default]
         Active,
-        /// Set aside.
+        /// Retained, but no longer current.
         Stale,
         /// A move is writing it.
         Incoming,
@@ -266,7 +266,7 @@ declare! {
         CaughtUp,
         /// The source is sealed, and the copy equals it and is on disk.
         Complete,
-        /// The node has given up.
+        /// The transfer failed.
         Failed,
     }
 }

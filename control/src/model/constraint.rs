@@ -83,7 +83,7 @@ impl FromStr for ConstraintKey {
     }
 }
 
-/// The operator syntax. The first operator in a string wins; of two at the same position, the longer one.
+/// The operator syntax. The leftmost operator in a string wins; on a tie, the longer one does.
 const OPERATORS: [(&str, ConstraintOp, bool); 4] = [
     ("==", ConstraintOp::Equal, false),
     ("!=", ConstraintOp::NotEqual, false),

@@ -19,8 +19,8 @@ declare! {
         pub restart: RestartPolicy [json always "RestartPolicy"],
         /// The nodes that may run the task.
         pub placement: Placement [json "Placement"],
-        /// The networks that the task joins. Admission adds the default network if the user named none, unless the
-        /// task [uses its node's own](TaskSpec::is_on_host).
+        /// The networks that the task joins. Admission adds the default network if the user specified none, unless the
+        /// task [uses host networking](TaskSpec::is_on_host).
         pub networks: Vec<NetworkId> [json "Networks" from networks],
         /// A counter that is incremented to replace all tasks although nothing else has changed.
         pub force: u64 [json always "ForceUpdate"],
@@ -35,10 +35,10 @@ declare! {
     /// What happens to a task's slot when the task's node is lost.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub enum OnNodeLoss [level 1] [wire OnNodeLoss] {
-        /// The slot gets another task at once. If the node was only cut off, both tasks run for a while.
+        /// The task is replaced immediately. If the node was only partitioned, both tasks run for a while.
         Replace,
-        /// The slot gets another task once the first has certainly stopped: a node that cannot reach the managers
-        /// stops such tasks by itself, and the managers wait for as long as that can take.
+        /// The task is replaced once it is guaranteed to have stopped: a node that cannot reach the managers stops
+        /// such tasks itself, and the managers wait for the longest time that this can take.
         Fence,
         /// The slot waits until the node is back or removed.
         Wait,
@@ -69,8 +69,8 @@ impl TaskSpec {
         self.node_loss() == OnNodeLoss::Wait && self.volumes().next().is_some()
     }
 
-    /// Whether a running task with this spec can be changed to the other in place: only resource amounts
-    /// differ, and versions of files that the container gets while it runs.
+    /// Whether a running task with this spec can be updated in place to `other`: they differ only in resource
+    /// amounts and in the versions of files that can be replaced in a running container.
     pub fn can_become(&self, other: &Self) -> bool {
         let can = |(this, that): (&ContainerSpec, &ContainerSpec)| {
             this.profile.can_become(&that.profile)
@@ -134,7 +134,7 @@ declare! {
         pub workdir: Option<String> [json "Dir"],
         /// `user[:group]`, by name or number; by default the image's.
         pub user: Option<String> [json "User"],
-        /// Whether a small init process runs as the container's process 1.
+        /// Whether a small init process runs as the container's PID 1.
         pub init: bool [json "Init"],
         /// Signal that stops the container: `SIGTERM`, `15`, …; by default the image's, else SIGTERM.
         pub stop_signal: Option<String> [json "StopSignal"],
@@ -216,7 +216,7 @@ declare! {
             source: String,
             target: String,
             read_only: bool,
-            /// Whether file systems that are mounted there later appear on the other side.
+            /// Whether later submounts propagate between the host and the container.
             propagation: Propagation [level 6],
             /// Whether the path is on storage that the nodes share.
             scope: VolumeScope [level 7],
@@ -257,12 +257,12 @@ declare! {
     /// The mount propagation mode of a bind mount.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub enum Propagation [level 6] {
-        /// Not at all.
+        /// No propagation.
         #[default]
         Private [level 0],
-        /// From the node into the container.
+        /// From the host to the container.
         Slave,
-        /// From either side to the other.
+        /// In both directions.
         Shared,
     }
 }
@@ -277,8 +277,8 @@ impl Propagation {
         }
     }
 
-    /// The mode of this name. Docker's names without `r` concern only the topmost mount; here they mean the
-    /// same.
+    /// Parses a mode name. In Docker, the names without `r` are not recursive; here they are synonyms of the
+    /// recursive ones.
     pub fn named(text: &str) -> Option<Self> {
         let all = [Self::Private, Self::Slave, Self::Shared];
         all.into_iter().find(|mode| mode.name() == text || mode.name()[1..] == *text)
@@ -300,8 +300,8 @@ impl Mount {
         }
     }
 
-    /// The name, as the user wrote it, of a volume whose files exist only on the task's node. An anonymous
-    /// volume has files that outlive the task only if it is a directory or a disk, which is returned then.
+    /// The name, as the user wrote it, of a volume whose files exist only on the task's node. The files of an
+    /// anonymous volume outlive the task only if a directory or a disk backs it; its `device` option is returned then.
     pub fn local_volume(&self) -> Option<&str> {
         let Self::Volume { source, spec, .. } = self else { return None };
         let name = if source.is_empty() { spec.options.get("device")? } else { source };
@@ -380,8 +380,8 @@ declare! {
 }
 
 impl TaskResources {
-    /// Whether a running task with these resources can be changed to the others in place. Its generic
-    /// resources, which were assigned by name, and its writable layer limit must stay the same.
+    /// Whether a running task with these resources can be updated in place to `other`. Its generic resources, which
+    /// were assigned by name, and its writable layer limit must stay the same.
     pub fn can_become(&self, other: &Self) -> bool {
         self.generic == other.generic && self.bounds.layer_bytes == other.bounds.layer_bytes
     }
@@ -397,7 +397,7 @@ declare! {
         pub swap: Swap [wire swap_bytes] [json "SwapBytes"],
         /// Share of a contended disk, from 10 to 1000; the default of other tasks is 100. Zero leaves it unset.
         pub io_weight: u16 [max 1000] [json "BlkioWeight"],
-        /// Limits of reading and writing speed, by device.
+        /// Read and write bandwidth limits, by device.
         pub io: Vec<IoBound> [json "BlkioDevices"],
         /// Limits of memory in huge pages, in bytes, by page size in bytes. Sizes that are not listed have no
         /// limit.
@@ -423,7 +423,7 @@ declare! {
 }
 
 declare! {
-    /// Limits of a task's reading and writing speed on a device of its node; zero means no limit.
+    /// A task's read and write bandwidth limits for a block device on its node; zero means no limit.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct IoBound [level 3] [wire IoBound] [json "ThrottleDevice"] {
         /// Absolute path of the device on the node.

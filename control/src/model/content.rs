@@ -34,7 +34,7 @@ impl ContentKind {
     }
 }
 
-/// The label of a secret that is a certificate with its key. Gateways serve it for the hosts that it names.
+/// The label of a secret that holds a certificate and its key. Gateways serve it for the hosts that it covers.
 pub const CERTIFICATE_LABEL: &str = "rswarm.certificate";
 
 declare! {
@@ -44,7 +44,7 @@ declare! {
     pub struct Content [level 6] [wire Content] {
         /// The content's id; never reused.
         pub id: ContentId,
-        /// Version and age.
+        /// Version and timestamps.
         pub meta: Meta,
         pub kind: ContentKind,
         pub name: String,
@@ -150,7 +150,7 @@ declare! {
 }
 
 impl ContentFile {
-    /// The permission bits by default: everybody may read the file.
+    /// The default file mode: world-readable.
     pub const MODE: u32 = 0o444;
 
     /// The target as a user would write it: the content's name if there is no other.
@@ -165,8 +165,8 @@ impl ContentFile {
         if target.starts_with('/') { target.to_owned() } else { format!("{directory}{target}") }
     }
 
-    /// Whether a running task with this file can get the other in place: only the version differs, and the task
-    /// need not be replaced for it.
+    /// Whether a running task with this file can be updated in place to `other`: only the version differs, and the
+    /// change does not require a restart.
     pub fn can_become(&self, other: &Self) -> bool {
         let same = Self { version: other.version, payload: other.payload, ..self.clone() } == *other;
         same && (self == other || other.on_change != OnChange::Restart)

@@ -3,16 +3,16 @@
 use crate::ids::NodeId;
 use std::collections::BTreeSet;
 
-/// The label with the stack's name by which Docker's tools know the objects of a stack.
+/// The label that holds the stack's name. Docker's tools use it to find the objects of a stack.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 declare! {
     /// The apply set through which an object was last declared. An object belongs to one owner at most.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct Declaration [level 6] [wire Declaration] {
-        /// The name under which the set's objects belong together, such as that of a stack.
+        /// The name that groups the set's objects, such as a stack name.
         pub owner: String,
-        /// A human-readable source of the object's current form: a file or a commit.
+        /// Where the object's current definition came from, for display: a file or a commit.
         pub origin: String,
         /// The service fields that the set declares. All others are unmanaged, and stay as users set them.
         pub fields: BTreeSet<String>,

@@ -1,4 +1,4 @@
-//! Services for which another one waits before it starts, or before a deployment updates it.
+//! Service dependencies, which must be met before a service starts or a deployment updates it.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -45,8 +45,8 @@ pub fn cycle_through<'a>(
     None
 }
 
-/// The services with each after its dependencies (Kahn's algorithm), and then those that are on a cycle or depend on
-/// one. Dependencies outside of `services` are ignored.
+/// Sorts services topologically, dependencies first (Kahn's algorithm). The second list has the services that are on
+/// a cycle or depend on one. Dependencies outside of `services` are ignored.
 pub fn dependency_order<'a>(services: &BTreeMap<&'a str, &Dependencies>) -> (Vec<&'a str>, Vec<&'a str>) {
     let mut dependents: BTreeMap<&str, Vec<&'a str>> = BTreeMap::new();
     let mut missing: BTreeMap<&'a str, usize> = services.keys().map(|name| (*name, 0)).collect();

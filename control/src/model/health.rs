@@ -50,7 +50,7 @@ impl fmt::Display for HttpProbe {
     }
 }
 
-/// The form in which users write it, after the kind of the probe.
+/// Formats the probe as users write it, prefixed with its kind.
 impl fmt::Display for Probe {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -89,7 +89,7 @@ declare! {
         /// The image's check.
         #[default]
         Image,
-        /// No check, whatever the image says.
+        /// No check, even if the image defines one.
         None,
         /// This probe.
         Probe(probe: Probe),

@@ -10,7 +10,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// The label of a service with the lowest port under Compose's `expose`, for Traefik labels that name no port.
+/// The service label that holds the lowest port in Compose's `expose`. Used if Traefik labels specify no port.
 pub const EXPOSE_LABEL: &str = "rswarm.expose";
 
 /// The scheme of addresses that require TLS. Other clients are redirected.
@@ -40,9 +40,9 @@ declare! {
         pub labels: Option<LabelSettings>,
         /// Whether every route redirects HTTP to HTTPS.
         pub redirect_https: bool,
-        /// How long a task may take to begin its response, unless its route says otherwise.
+        /// How long a task may take to begin its response, unless its route overrides this.
         pub response_timeout: Option<Duration> [wire response_timeout_ns],
-        /// How long a client may pause a transfer, unless its route says otherwise.
+        /// How long a client may pause a transfer, unless its route overrides this.
         pub idle_timeout: Option<Duration> [wire idle_timeout_ns],
         /// When private hostnames get certificates from the cluster's own CA.
         pub internal_ca: Option<InternalCa>,
@@ -55,7 +55,7 @@ declare! {
     pub enum InternalCa [level 7] [wire InternalCa] {
         /// Unless the ACME server may be a private one.
         Fallback,
-        /// Whatever the ACME server is.
+        /// Regardless of the ACME server.
         Always,
     }
 }
@@ -96,7 +96,7 @@ impl HttpRoute {
         Ok(route)
     }
 
-    /// The route for gateways. Options that only a later version understands block it.
+    /// The route for gateways. It is blocked if it has options that only a later version supports.
     pub fn route_or_blocked(&self) -> Option<Route> {
         self.route().map_or_else(
             |error| {
@@ -185,8 +185,8 @@ impl FromStr for HttpRoute {
     }
 }
 
-/// Whether the text after a comma is a list of options, and not the rest of a path such as `/a,b=8080`. A misspelled option
-/// must count as one, or the route would lose its protection unnoticed.
+/// Whether the text after a comma is a list of options rather than the rest of a path such as `/a,b=8080`. A misspelled
+/// option must be treated as an option, or the route would silently lose its protection.
 fn begins_options(text: &str) -> bool {
     let first = text.trim_start().trim_start_matches('"').split(',').next().unwrap_or_default();
     let (name, value) = options::split(first);

@@ -13,7 +13,7 @@ declare! {
     pub struct Network [level 1] [wire Network] {
         /// The network's id; never reused.
         pub id: NetworkId,
-        /// Version and age.
+        /// Version and timestamps.
         pub meta: Meta,
         /// The name, unique among networks.
         pub name: String,
@@ -24,11 +24,11 @@ declare! {
         pub subnet: Subnet,
         /// The default gateway of its containers.
         pub gateway: Ipv4Addr,
-        /// Largest packet that a container may send, in bytes.
+        /// The MTU of its containers, in bytes.
         pub mtu: u32,
         /// User-defined labels.
         pub labels: Labels,
-        /// Whether containers outside services may join.
+        /// Whether standalone containers may attach.
         pub attachable: bool,
         /// Whether containers are cut off from networks outside the cluster.
         pub internal: bool,

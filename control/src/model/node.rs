@@ -11,14 +11,14 @@ declare! {
     pub struct Node [level 1] [wire Node] {
         /// The node's id, which its certificate also contains.
         pub id: NodeId,
-        /// Version and age.
+        /// Version and timestamps.
         pub meta: Meta,
         /// The machine's hostname; not unique.
         pub hostname: String,
         /// The address at which other nodes reach it, `ip:port`.
         pub addr: String,
-        /// The role that the node should have. For a running manager, a change takes effect once the Raft group
-        /// has followed.
+        /// The node's desired role. For a running manager, a change takes effect once the Raft membership has been
+        /// updated.
         pub role: Role,
         /// The node's Raft member ID, while it is a manager.
         pub raft: Option<RaftId> [wire raft_id],
@@ -153,19 +153,19 @@ declare! {
         /// The highest feature level that the daemon supports; 0 if it does not report one. See
         /// [`crate::level`].
         pub level: u32,
-        /// The largest packet of a container that the machine's link to other nodes carries, in bytes; 0 if not
-        /// reported. Nodes of every version must be able to join, so it needs no level: without it, new networks
-        /// get the default MTU.
+        /// The overlay MTU of the machine's link to other nodes, in bytes; 0 if not reported. It requires no feature
+        /// level, because nodes of every version must be able to join. Without it, new networks get the default
+        /// MTU.
         pub packet_max: u32 [level 0],
         /// Whether the machine is shutting down, or was when its last session ended. See [`crate::shutdown`].
         pub shutting_down: bool [level 7],
-        /// Whether the daemon has announced that it stops and leaves its containers running, as for an upgrade.
+        /// Whether the daemon has announced that it is stopping but leaving its containers running, as for an upgrade.
         pub restarting: bool [level 7],
-        /// The IPv4 subnets to which the machine has routes, which new networks avoid. Like `packet_max`, they need no
-        /// level: without them, networks only avoid the node's address.
+        /// The IPv4 subnets to which the machine has routes, which new networks avoid. Like `packet_max`, this requires
+        /// no feature level: without it, networks only avoid the node's address.
         pub routes: Vec<Subnet> [level 0],
-        /// The directories that hold the same files on several nodes. They need no level: only managers that pin
-        /// tasks to host paths read them.
+        /// The directories that hold the same files on several nodes. This requires no feature level: only managers
+        /// that pin tasks to host paths read it.
         pub shared_paths: Vec<String> [level 0],
     }
 }

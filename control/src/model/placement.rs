@@ -10,7 +10,7 @@ declare! {
     pub struct Placement [level 1] [wire Placement, or default] [json "Placement"] {
         /// Constraints, all of which must hold.
         pub constraints: Vec<Constraint> [json "Constraints"],
-        /// Rules that rank the remaining nodes. Levels to spread over are applied in this order.
+        /// Preferences that rank the remaining nodes. Spread preferences are applied hierarchically, in this order.
         pub preferences: Vec<Preference> [json "Preferences"],
         /// Maximum number of the service's tasks on one node; 0 means unlimited.
         pub max_per_node: u32 [json "MaxReplicas"],
@@ -74,8 +74,8 @@ declare! {
 /// A rule that makes one node better than another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Preference {
-    /// Prefers the value of this property that the fewest of the service's tasks have. Nodes without the
-    /// label count as a value of their own.
+    /// Spreads the service's tasks evenly over the values of this property. Nodes without the label form a group of
+    /// their own.
     Spread(ConstraintKey),
     /// Prefers nodes that meet a condition.
     Weighted {
@@ -161,10 +161,10 @@ declare! {
     /// The direction of an affinity.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub enum AffinityRule [level 1] [wire AffinityRule] {
-        /// Near one of the service's tasks. The first task of a service that should be near itself may run
+        /// Affinity: near one of the service's tasks. The first task of a service with affinity to itself may run
         /// anywhere.
         Together,
-        /// Far from all of the service's tasks, which are also kept away from this one later.
+        /// Anti-affinity: away from all of the service's tasks. Those placed later also avoid this task.
         Apart,
     }
 }

@@ -12,11 +12,12 @@ declare! {
     /// The options of a container other than its image and command; none by default.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct Profile [level 3, and Self::level_of_hosts] [wire Profile, unless default] [json "Profile"] {
-        /// Groups of the container's process besides those of its user, by name or number.
+        /// Supplementary groups of the container's process, by name or number.
         pub groups: Vec<String> [json "Groups"],
         /// Whether standard input stays open, for clients that attach.
         pub stdin: bool [json "OpenStdin"],
-        /// Entries for `/etc/hosts`: a name and its address, which may be [`HOST_GATEWAY_ADDR`](crate::model::HOST_GATEWAY_ADDR).
+        /// Entries for `/etc/hosts`: a name and its address, which may be
+        /// [`HOST_GATEWAY_ADDR`](crate::model::HOST_GATEWAY_ADDR).
         pub hosts: Vec<(String, IpAddr)> [json "Hosts" by hosts],
         /// How names outside the cluster are resolved.
         pub dns: DnsConfig [wire dns_servers, dns_search, dns_options] [json "DNSConfig"],
@@ -32,8 +33,7 @@ declare! {
         pub devices: Vec<Device> [json "Devices"],
         /// Size of `/dev/shm`; 64 MiB by default.
         pub shm_bytes: Option<u64> [json "ShmSize"],
-        /// The kernel's preference for killing the container when the node's memory is short, from -1000
-        /// (never) to 1000 (first).
+        /// Adjusts how likely the OOM killer is to choose the container, from -1000 (never) to 1000 (first).
         pub oom_score_adj: i32 [json "OomScoreAdj"],
         /// The user namespace of the container.
         pub userns: Userns [wire userns_auto] [json "UsernsMode"],
@@ -59,8 +59,8 @@ declare! {
         pub log: LogDriver [json elsewhere],
         /// Whether this is a standalone container rather than part of a service. It joins attachable networks only.
         pub standalone: bool [json elsewhere],
-        /// Whether the container's output waits, for ten seconds at most, for the first client that
-        /// attaches. That client receives all of it, however slowly it reads.
+        /// Whether the container's output is held back for up to ten seconds, until the first client attaches. That
+        /// client receives all of it, however slowly it reads.
         pub awaits_listener: bool [json elsewhere],
         /// Whether the container uses host networking, which `inspect` shows among the networks.
         pub host_network: bool [level 6] [json elsewhere],
@@ -82,13 +82,13 @@ impl Profile {
         secrets.chain(self.configs.iter().map(|file| (ContentKind::Config, file)))
     }
 
-    /// All secrets and configs, to be changed.
+    /// All secrets and configs, as mutable references.
     pub fn files_mut(&mut self) -> impl Iterator<Item = (ContentKind, &mut ContentFile)> {
         let secrets = self.secrets.iter_mut().map(|file| (ContentKind::Secret, file));
         secrets.chain(self.configs.iter_mut().map(|file| (ContentKind::Config, file)))
     }
 
-    /// Whether a running container with this profile can get the other in place.
+    /// Whether a running container with these options can be updated in place to `other`.
     pub fn can_become(&self, other: &Self) -> bool {
         let can = |these: &[ContentFile], those: &[ContentFile]| {
             these.len() == those.len() && these.iter().zip(those).all(|(this, that)| this.can_become(that))
@@ -112,8 +112,8 @@ declare! {
         /// The host's: the container's root is the node's root, with fewer privileges.
         #[default]
         Host [level 0],
-        /// The container's own, with a range of the node's ids that the node chooses: outside the container, its
-        /// root has no privileges.
+        /// A separate user namespace, with an ID range that the node chooses. The container's root is unprivileged on
+        /// the host.
         Auto,
     }
 }
@@ -122,12 +122,12 @@ declare! {
     /// The seccomp filter of a container.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub enum Seccomp [level 6] {
-        /// Docker's default filter, with the calls that belong to the container's capabilities.
+        /// Docker's default filter, plus the system calls that the container's capabilities allow.
         #[default]
         Default [level 0],
         /// None.
         Unconfined,
-        /// The user's own, in the format of Docker's profiles.
+        /// A custom filter, in the format of Docker's seccomp profiles.
         Custom(text: String),
     }
 }
@@ -151,7 +151,7 @@ declare! {
 }
 
 declare! {
-    /// A limit of a process.
+    /// A process resource limit (rlimit).
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct Ulimit [level 3] [wire Ulimit] {
         /// The limit in force.
@@ -198,13 +198,13 @@ declare! {
 }
 
 impl Device {
-    /// Whether the device is given by a name of the Container Device Interface, whose files define everything
-    /// else.
+    /// Whether the device is specified by its Container Device Interface (CDI) name, so that the CDI spec files define
+    /// everything else.
     pub fn is_cdi(&self) -> bool {
         !self.source.starts_with('/')
     }
 
-    /// A device given by such a name.
+    /// A device specified by its CDI name.
     pub fn named(name: impl Into<String>) -> Self {
         Self { source: name.into(), target: String::new(), access: String::new() }
     }

@@ -1,14 +1,14 @@
-//! Rollouts: the identity of a service's latest change, specs that wait for other services, and the outcome of releases.
+//! Rollouts: the identity of a service's latest change, pending specs, and the outcome of releases.
 
 use super::ServiceSpec;
 use crate::time::Timestamp;
 
 declare! {
-    /// The log entry that last changed which tasks a service should have. A command has been superseded if this is later
-    /// than its own entry.
+    /// The log entry that last changed which tasks a service should have. A command has been superseded if this is
+    /// later than its own entry.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct Rollout [level 7] [wire Rollout, unless default] {
-        /// The index of the entry; 0 if it was written at an earlier level.
+        /// The index of the entry; 0 if it was written at a lower feature level.
         pub index: u64,
         /// The time of the entry.
         pub at: Timestamp [wire at_ms],
@@ -16,8 +16,8 @@ declare! {
 }
 
 declare! {
-    /// A spec that a deployment has submitted, and that takes effect once its [dependencies](ServiceSpec::depends_on) are
-    /// met. Until then the service restarts, scales and fails over with its current spec.
+    /// A spec that a deployment has submitted, and that takes effect once its [dependencies](ServiceSpec::depends_on)
+    /// are met. Until then the service restarts, scales and fails over with its current spec.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct PendingSpec [level 7] [wire PendingSpec] {
         /// The spec.

@@ -14,7 +14,7 @@ declare! {
     pub struct Service [level 1] [wire Service] {
         /// The service's id; never reused.
         pub id: ServiceId,
-        /// Version and age.
+        /// Version and timestamps.
         pub meta: Meta,
         /// The current spec.
         pub spec: ServiceSpec,
@@ -29,8 +29,8 @@ declare! {
         /// Number of task specs that the service has had, from 1. With the service's id it identifies one, so
         /// that tasks of equal `spec_version` share it in memory and on disk.
         pub spec_version: u64,
-        /// When the current task spec was set, or when the service stopped waiting for others if that was later;
-        /// the run of a job begins then.
+        /// When the current task spec was set, or when the service's dependencies were met if that was later. A job's
+        /// run starts at this time.
         pub version_since: Timestamp [wire version_since_ms],
         /// When the run of a job was stopped at its deadline.
         pub expired_at: Option<Timestamp> [wire expired_at_ms],
@@ -44,8 +44,8 @@ declare! {
         pub declaration: Option<Declaration> [level 6],
         /// Whether the service is new and has no tasks yet, because it [waits](ServiceSpec::depends_on) for others.
         pub held: bool [level 6],
-        /// Whether writable host paths pin the service's tasks. Services from before level 7 may rely on shared
-        /// storage that nobody has declared.
+        /// Whether writable host paths pin the service's tasks to a node. Services created before feature level 7 may
+        /// rely on undeclared shared storage.
         pub pins_host_paths: bool [level 7],
         /// The latest change of the service's tasks.
         pub rollout: Rollout [level 7],
@@ -89,7 +89,7 @@ impl Service {
         !self.spec.mode.is_job() && self.spec.task.restart.condition != RestartCondition::Any
     }
 
-    /// The first revision with this version of the task spec, as far as earlier specs are kept.
+    /// The earliest retained revision that has this version of the task spec.
     pub fn revision_of(&self, spec_version: u64) -> Option<u64> {
         let (mut version, mut first, mut task) = (self.spec_version, self.revision, &self.spec.task);
         for earlier in self.previous.iter().rev() {
@@ -185,9 +185,9 @@ declare! {
         pub rollback: UpdateConfig [json always "RollbackConfig"],
         /// How the service is reached.
         pub endpoint: EndpointSpec [json always "EndpointSpec"],
-        /// The services for which the first tasks of the service wait, and so do its updates in a deployment.
+        /// The dependencies that must be met before the service's first tasks start, or a deployment updates it.
         pub depends_on: Dependencies [level 6] [json "DependsOn"],
-        /// Those of them that it stops waiting for when they fail.
+        /// The dependencies that the service stops waiting for if they fail.
         pub optional_dependencies: BTreeSet<String> [level 7] [json "OptionalDependencies"],
         /// The form in which the last Docker API client submitted the spec.
         pub spelling: Option<Spelling> [level 7] [json elsewhere],
@@ -206,7 +206,7 @@ impl ServiceSpec {
         self.spelling != other.spelling && Self { spelling: other.spelling.clone(), ..self.clone() } == *other
     }
 
-    /// Whether the platforms are a client's own choice, which those of the image must not replace.
+    /// Whether the client specified the platforms explicitly, so that the image's platforms must not replace them.
     pub fn has_chosen_platforms(&self) -> bool {
         self.spelling.as_ref().is_some_and(|it| it.omits_digest && !it.omits_platforms)
     }

@@ -10,11 +10,11 @@ declare! {
     /// Networks, secrets, configs and services that are declared together.
     #[derive(Clone, Debug, Default, PartialEq)]
     pub struct DeclaredSet [level 6] [wire DeclaredSet] {
-        /// The name under which the objects belong together, such as that of a stack.
+        /// The name that groups the objects, such as a stack name.
         pub owner: String,
         /// A human-readable source of the declaration: a file or a commit.
         pub origin: String,
-        /// The networks. Those that exist already stay as they are, apart from their labels and their isolation.
+        /// The networks. Existing ones are left unchanged, except for their labels and their isolation.
         pub networks: Vec<NetworkSpec>,
         /// The secrets and configs. Those that already exist get the declared data.
         pub contents: Vec<ContentSpec>,
@@ -24,7 +24,7 @@ declare! {
         pub prune: bool,
         /// Set if the services follow Docker Compose instead of Swarm.
         pub compose: Option<ComposeProject> [level 7],
-        /// Services that are not pruned although the set does not name them, and neither are their objects.
+        /// Services that are not pruned although the set omits them. The objects that they use are kept too.
         pub keep: BTreeSet<String> [level 7],
         /// Whether the services start and are updated without waiting for their dependencies.
         pub ignores_dependencies: bool [level 7],
@@ -74,9 +74,9 @@ declare! {
         pub prefix: Option<u8> [level 6],
         /// `None` takes the first address of the subnet.
         pub gateway: Option<Ipv4Addr>,
-        /// Largest packet in bytes; `None` takes the largest that the links of all nodes carry.
+        /// The MTU in bytes; `None` uses the largest that the links of all nodes support.
         pub mtu: Option<u32>,
-        /// Whether containers outside services may join.
+        /// Whether standalone containers may attach.
         pub attachable: bool,
         /// Whether containers are cut off from networks outside the cluster.
         pub internal: bool,
@@ -134,17 +134,17 @@ declare! {
         pub author: String,
         /// The release that this one rolled back to, if it is a rollback.
         pub rollback_to: Option<u64>,
-        /// The set. Services name the version of each secret and config that the set does not declare itself.
+        /// The apply set. Its services pin the version of each secret and config that the set does not declare.
         pub set: DeclaredSet,
         /// The index of the log entry that applied the set; 0 if the outcome is not known.
         pub index: u64 [level 7],
-        /// The outcome of its rollout; `None` if it was recorded at an earlier level.
+        /// The outcome of its rollout; `None` if it was recorded at a lower feature level.
         pub outcome: Option<ReleaseOutcome> [level 7],
         /// The human-readable reason why the release has not succeeded.
         pub reason: String [level 7],
         /// The change to each object: `service shop_web` was `updated`.
         pub changes: BTreeMap<String, String> [level 7],
-        /// The services of `set` that the deployment did not name. They do not affect the outcome.
+        /// The services in `set` that the deployment omitted. They do not affect the outcome.
         pub unnamed: BTreeSet<String> [level 7],
     }
 }

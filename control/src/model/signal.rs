@@ -8,11 +8,11 @@ const NAMES: [&str; 31] = [
 ];
 /// Other names of some of them.
 const ALIASES: [(&str, i32); 4] = [("IOT", 6), ("CLD", 17), ("POLL", 29), ("UNUSED", 31)];
-/// The first and the last real-time signal. The C library keeps two for itself.
+/// The first and the last real-time signal. The C library reserves 32 and 33.
 const REAL_TIME: (i32, i32) = (34, 64);
 
-/// The number of a signal given as in Docker: `SIGTERM`, `term`, `15`, `SIGRTMIN+3`, `RTMAX-1`. None: there
-/// is no such signal.
+/// Parses a signal as Docker does: `SIGTERM`, `term`, `15`, `SIGRTMIN+3`, `RTMAX-1`. Returns `None` for an unknown
+/// signal.
 pub fn signal_number(text: &str) -> Option<i32> {
     if let Ok(number) = text.parse::<i32>() {
         return (1..=REAL_TIME.1).contains(&number).then_some(number);

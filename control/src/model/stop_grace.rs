@@ -1,4 +1,4 @@
-//! The time that a task gets to stop.
+//! The stop grace period of a task.
 
 use super::TaskSpec;
 use std::time::Duration;

@@ -18,7 +18,7 @@ pub struct ParseSubnetError;
 
 impl Subnet {
     /// # Errors
-    /// If `prefix` exceeds 32 or `base` has bits beyond it.
+    /// If `prefix` exceeds 32 or `base` has host bits set.
     pub fn new(base: Ipv4Addr, prefix: u8) -> Result<Self, ParseSubnetError> {
         let aligned = prefix <= 32 && u64::from(u32::from(base)).is_multiple_of(1u64 << (32 - prefix));
         if aligned { Ok(Self { base, prefix }) } else { Err(ParseSubnetError) }

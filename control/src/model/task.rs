@@ -15,7 +15,7 @@ declare! {
     pub struct Task [level 1] {
         /// The task's id; never reused.
         pub id: TaskId,
-        /// Version and age; [`Meta::number`] orders the tasks of a slot.
+        /// Version and timestamps; [`Meta::number`] orders the tasks of a slot.
         pub meta: Meta,
         /// The task's service. It may no longer exist while its tasks are being removed.
         pub service: ServiceId,
@@ -33,7 +33,7 @@ declare! {
         pub addresses: Vec<(NetworkId, Ipv4Addr)>,
         /// The named generic resources of its node that the task was given.
         pub claims: Claims,
-        /// The reason why the task waits; empty if nothing holds it up.
+        /// Why the task is waiting; empty if nothing blocks it.
         pub note: String,
         /// The earliest time at which a task held at [`Desired::Ready`] may run.
         pub start_at: Timestamp,
@@ -91,7 +91,7 @@ impl Task {
             && self.spec.containers.iter().any(|container| container.keeps_unhealthy)
     }
 
-    /// The problem of a task that serves nevertheless, such as a limit that it has hit.
+    /// A problem that does not stop the task from serving, such as a limit that it has hit.
     pub fn warning(&self) -> Option<&str> {
         Some(self.status.message.as_str())
             .filter(|message| !message.is_empty() && self.is_wanted() && self.serves())

@@ -1,4 +1,4 @@
-//! The history of a task, from which its state is explained.
+//! The state history of a task, which is used to explain its current state.
 
 use super::{Desired, Observed};
 use crate::time::Timestamp;
@@ -21,7 +21,7 @@ declare! {
 }
 
 impl Transition {
-    /// Maximum number kept for a task; more than a task can have.
+    /// Maximum number of transitions stored per task. No task can reach it.
     pub const MAX: usize = 24;
     /// Maximum length of a reason. [`TaskStatus`](super::TaskStatus) has the whole error.
     pub const WHY_MAX: usize = 200;

@@ -14,15 +14,15 @@ declare! {
         pub delay: Duration [wire delay_ns] [json "Delay"],
         /// The action when new tasks fail.
         pub failure_action: FailureAction [json always "FailureAction"],
-        /// A new task that exits within this time has failed. The first slots of an update are observed for this
-        /// long before any other is replaced, and so are the last before the update is complete.
+        /// A new task that exits within this time counts as failed. An update monitors its first slots for this long
+        /// before it replaces any others, and its last slots before it completes.
         pub monitor: Duration [wire monitor_ns] [json always "Monitor"],
         /// Share of the replaced slots, in thousandths, that may fail before the failure action.
         pub max_failure_permille: u16 [max 1000] [json always "MaxFailureRatio" by ratio],
         /// Whether the old or the new task comes first.
         pub order: UpdateOrder [json always "Order"],
-        /// Time without any slot starting to run after which the update is paused, or rolled back if that is its
-        /// failure action; zero means no limit.
+        /// If no slot starts running for this long, the update is paused, or rolled back if that is its failure
+        /// action. Zero means no limit.
         pub progress_deadline: Duration [wire progress_deadline_ns] [json "ProgressDeadline"],
         /// Time that a new task must run before its slot counts as replaced.
         pub healthy_time: Duration [wire healthy_time_ns] [json "HealthyTime"],

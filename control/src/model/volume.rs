@@ -11,7 +11,7 @@ const DEVICE_MAX: usize = 4095;
 /// The longest name of a volume, in bytes.
 const NAME_MAX: usize = 128;
 
-/// Maximum number of volumes recorded for a node, the first by name.
+/// Maximum number of volumes recorded for a node. Those that sort first by name are kept.
 pub const VOLUMES_MAX: usize = 2000;
 
 /// Whether a text is a valid volume name, by Docker's rule.
@@ -28,8 +28,8 @@ declare! {
     pub struct VolumeSpec [level 5] {
         /// User-defined labels.
         pub labels: Labels,
-        /// The options of Docker's `local` driver: `type`, `device` and `o` of the mount. Without any, the files
-        /// are in a directory of the volume's own on the node.
+        /// The mount options of Docker's `local` driver: `type`, `device` and `o`. Without any, the files are stored in
+        /// a dedicated directory on the node.
         pub options: BTreeMap<String, String>,
     }
 }
@@ -114,8 +114,8 @@ impl FileSystem<'_> {
         self.options.iter().any(|option| matches!(*option, "bind" | "rbind"))
     }
 
-    /// The other machine that has the files, if there is one, as a name or an address: the value of the
-    /// option `addr`, or else a part of the device.
+    /// The name or address of the file server, if there is one: the `addr` option, or else the host part of the
+    /// device.
     pub fn server(&self) -> Option<&str> {
         if !self.is_remote() {
             return None;

@@ -8,7 +8,7 @@ use rswarm_routes::{EntryPoints, HostRule, Route};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// A certificate for hosts, as a node has parsed it.
+/// A TLS certificate, as parsed by a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostsCertificate {
     /// The name of its secret.
@@ -32,7 +32,7 @@ pub struct CertificateStatus<'a> {
     pub problem: Option<String>,
 }
 
-/// For each name, the certificates that are valid for longest: of those that users have added, and of the others.
+/// The latest-expiring certificate for each name, indexed separately for user-provided and managed certificates.
 pub(super) struct Index<'a>(BTreeMap<(bool, &'a str), &'a HostsCertificate>);
 
 impl<'a> Index<'a> {
@@ -86,7 +86,7 @@ impl<'a> Inspector<'a> {
         certificates::name_of(route).map(|name| self.certificate(&name))
     }
 
-    /// Why a request for this host on this route cannot use HTTPS. Only the host of the route is ordered.
+    /// Why a request for this host on this route cannot use HTTPS. A certificate is only obtained for the route's host.
     pub(super) fn request_certificate_problem(&self, host: &str, route: &Route) -> Option<String> {
         let problem = self.certificate(host).problem?;
         Some(match certificates::name_of(route) {

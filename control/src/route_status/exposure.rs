@@ -1,4 +1,4 @@
-//! Warnings about changes that make something public that was protected, or that take a route away.
+//! Warnings about changes that expose a protected route or remove a route.
 
 use super::sample_request;
 use crate::http::{self, Routed};
@@ -38,8 +38,9 @@ pub(super) fn of_update(
     warnings.collect()
 }
 
-/// The protected routes that do not cover an open route within them, each with its service and those of the open routes. A longer native
-/// path on the same host is a deliberate exception, and routers from labels rank among themselves as in Traefik.
+/// Finds protected routes that an overlapping unprotected route overrides. Returns the affected services and a warning
+/// for each. A longer native path on the same host is a deliberate exception, and routers from labels rank among
+/// themselves as in Traefik.
 pub(super) fn gaps<'a>(
     all: &'a [Routed<'_>],
     router: &Router<(&Service, &Route)>,
@@ -79,7 +80,7 @@ fn is_gap(guard: &Route, open: &Route, router: &Router<(&Service, &Route)>) -> b
     let mut ports = [false, true].into_iter().filter(|tls| guard.entry_points.accept(*tls));
     let wins =
         |tls| router.find(&Request::get(tls, &host, &path)).is_some_and(|(_, it)| std::ptr::eq(*it, open));
-    // A guard with a condition may not be meant for the sample at all.
+    // A protected route with a condition may not apply to the sample request at all.
     guard.condition().is_none() && guard.rule.path.matches(&path) && ports.any(wins)
 }
 
@@ -128,7 +129,7 @@ pub fn of_settings(before: &[Routed<'_>], after: &[Routed<'_>]) -> Vec<(String, 
     warnings.collect()
 }
 
-/// The route that serves the requests of another to everybody, if there is one.
+/// The unprotected route that serves another route's requests, if there is one.
 fn open_route<'a>(
     route: &Route,
     router: &Router<(&'a Service, &'a Route)>,

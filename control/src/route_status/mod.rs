@@ -23,13 +23,13 @@ pub enum RouteProblem {
     /// Its configuration cannot be applied.
     #[error("blocked: {0}")]
     Blocked(String),
-    /// It is only listed.
+    /// It is listed, but gateways do not serve it.
     #[error("not served: {0}")]
     NotServed(String),
     /// Another service gets its requests.
     #[error("a route of service {0} takes precedence")]
     Outranked(String),
-    /// It should protect requests that an open router gets.
+    /// An unprotected router gets requests that this route should protect.
     #[error("it protects nothing, because the open {0} takes precedence; give it a higher priority")]
     Bypassed(String),
     /// It redirects to itself.
@@ -41,7 +41,7 @@ pub enum RouteProblem {
     /// The service has no ready task, though it should.
     #[error("no task of {0} is ready")]
     NoReadyTask(String),
-    /// The service is not meant to have tasks.
+    /// The service is scaled to zero.
     #[error("{0} is scaled to 0, so no task is ready")]
     ScaledToZero(String),
     /// The tasks are not on a network that gateways reach.
@@ -59,10 +59,10 @@ pub enum RouteProblem {
     /// A service publishes the gateways' port.
     #[error("service {0} publishes port {1}, so no route is served there")]
     PortTaken(String, u16),
-    /// Its redirect leads nowhere.
+    /// It redirects to HTTPS, but no HTTPS route matches.
     #[error("it redirects to HTTPS, where no route matches")]
     NoHttpsRoute,
-    /// It is down on purpose.
+    /// It is in maintenance mode.
     #[error("it is in maintenance mode")]
     Maintenance,
 }
@@ -74,11 +74,11 @@ pub struct Explanation<'a> {
     pub service: &'a Service,
     /// Its route.
     pub route: &'a Route,
-    /// Whether it arrives with TLS in the end.
+    /// Whether it uses TLS after any redirect.
     pub uses_tls: bool,
     /// Whether something other than this route redirects it to HTTPS first.
     pub is_redirected: bool,
-    /// The error that it runs into.
+    /// The problem that it encounters.
     pub problem: Option<RouteProblem>,
 }
 
@@ -149,7 +149,7 @@ impl<'a> Inspector<'a> {
         Some(Explanation { service, route, uses_tls, is_redirected, problem })
     }
 
-    /// The problem of the gateways' port for requests with or without TLS.
+    /// Why gateways cannot serve the HTTP or HTTPS port, if they cannot.
     fn port_problem(&self, is_tls: bool) -> Option<RouteProblem> {
         let port = PORTS[usize::from(is_tls)];
         self.port_holders[usize::from(is_tls)].map(|it| RouteProblem::PortTaken(it.spec.name.clone(), port))
@@ -225,7 +225,7 @@ impl<'a> Inspector<'a> {
             .map(|_| RouteProblem::RedirectLoop)
     }
 
-    /// Why the gateway rejects this very request. A client without an address is not checked.
+    /// Why the gateway rejects this specific request. A client without an address is not checked.
     fn rejection(&self, request: &Request<'_>, route: &Route) -> Option<RouteProblem> {
         let peer = request.peer;
         let rejects = |middleware: &Middleware| match middleware {

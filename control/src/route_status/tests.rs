@@ -57,7 +57,7 @@ fn run(testbed: &mut Testbed) {
     testbed.all_run();
 }
 
-/// Lets the node of a service's task report its ports.
+/// Makes the node of a service's task report the task's ports.
 fn report_ports(testbed: &mut Testbed, service: &str, exposed_port: u16, closed_ports: &[u16]) {
     let task = testbed.tasks(testbed.state.service_named(service).expect("a service").id).remove(0);
     let status = &task.status;
@@ -140,7 +140,7 @@ fn container_labels_and_the_images_port_apply_once_labels_are_enabled_again() {
     }
 }
 
-/// The routed services of a node that has followed the differences since `before`.
+/// The routed services on a node that has applied the deltas since `before`.
 fn followed(before: &State, after: &State) -> Vec<endpoints::RoutedService> {
     let mut directory = endpoints::Directory::default();
     let known = endpoints::parts([], true).into_iter().map(|part| endpoints::whole(before, part));

@@ -9,7 +9,7 @@ use crate::state::State;
 use rswarm_routes::{Middleware, Route, labels};
 use std::collections::BTreeSet;
 
-/// The problems of a service's routes that will not go away by waiting.
+/// The problems of a service's routes that will not resolve on their own.
 pub fn service_warnings(state: &State, id: ServiceId) -> Vec<String> {
     let (Some(cluster), Some(service)) = (state.cluster(), state.service(id)) else { return Vec::new() };
     let settings = &cluster.settings;

@@ -30,10 +30,10 @@ pub struct Proposal {
 }
 
 declare! {
-    /// One fact. A `version` is that of the object on which the decision was based, and a `spec_version` that of the
-    /// service's task spec; if it has changed since, the proposal is stale. Other preconditions are documented with the
-    /// variants. `was` and `lost` must still be the current value. Labels and taints are complete lists, and messages are
-    /// human-readable.
+    /// One state change. `version` is the object version that the change is based on, and `spec_version` is the version
+    /// of the service's task spec; if either has changed since, the proposal is stale. Other preconditions are
+    /// documented on the variants. `was` and `lost` must match the current value. Labels and taints are complete lists,
+    /// and messages are human-readable.
     #[derive(Clone, Debug, PartialEq)]
     #[allow(missing_docs, reason = "the names and types are self-explanatory")]
     pub enum Change [level 1] [wire store::Change, what: change::What] {
@@ -60,8 +60,8 @@ declare! {
         NoteVolumes { node: NodeId, gained: Vec<String>, lost: Vec<String> } [level 6],
         /// Replaces the copies of volumes that a node has reported. Never stale: ignored if the node no longer exists.
         NoteVolumeCopies(report: Box<VolumeReport>) [level 7],
-        /// Creates, changes or removes a volume's record; the version is 0 if there was none. With `restart`, tasks
-        /// that have a node by now are replaced.
+        /// Creates, updates or removes a volume's record; the version is 0 if there was none. With `restart`, tasks
+        /// that are already assigned to a node are replaced.
         SetVolume { name: String, version: u64, volume: Option<Box<Volume>>, restart: bool } [level 7],
         /// Replaces the routes and conditions that a node has reported. Never stale: ignored if the node no longer
         /// exists.
@@ -97,12 +97,12 @@ declare! {
         /// Removes a node from the cluster. Its certificate is no longer accepted, and its tasks are orphaned.
         RemoveNode { node: NodeId, version: u64 },
 
-        /// Continues with one manager, at its current address, after the loss of a quorum. The epoch `incarnation` must be
-        /// greater than the cluster's. The other managers keep their role and lose their Raft membership, until they rejoin
-        /// without their old log.
+        /// Forces a new cluster with one manager, at its current address, after quorum loss. The epoch `incarnation`
+        /// must be greater than the cluster's. The other managers keep their role and lose their Raft membership, until
+        /// they rejoin without their old log.
         StartAnew { incarnation: u64, node: NodeId, addr: String },
-        /// Gives a new Raft member ID to a manager that has none, or whose log is lost: under the old ID it may have cast
-        /// votes that are no longer recorded.
+        /// Gives a new Raft member ID to a manager that has none, or whose log is lost: under the old ID it may have
+        /// cast votes that are no longer recorded.
         Reseat { node: NodeId, lost: Option<RaftId> },
 
         /// Creates a service. Its number must be the next, and its name, addresses and ports must be free.
@@ -124,13 +124,13 @@ declare! {
         /// ended, or begins an automatic rebalance while another is in progress.
         SetRebalance {
             service: ServiceId,
-            /// The beginning of the rebalance in progress, which must still be the same; `None` if that does not
-            /// matter, as for a user's request.
+            /// The start time of the rebalance in progress, which must be unchanged; `None` skips this check, as for a
+            /// user's request.
             since: Option<Timestamp> [wire since_ms],
             /// The new state of the rebalance; `None` ends it.
             rebalance: Option<Rebalance>,
         } [level 3],
-        /// Lets a new service have tasks, since it no longer has to wait for others. Stale if it has started already.
+        /// Allows a new service to create tasks, because its dependencies are met. Stale if it has already started.
         StartService { service: ServiceId } [level 6],
         /// Sets or drops the spec that waits for a service's dependencies. There is no version if the same proposal has
         /// changed the service before.
@@ -140,8 +140,8 @@ declare! {
         /// Removes a service, with its name, addresses and ports, at once; its tasks are marked for removal.
         RemoveService { service: ServiceId, version: u64 },
 
-        /// Shortens the grace period of a service's tasks that are stopping. Never stale: the service may be gone, and so
-        /// may its tasks.
+        /// Shortens the grace period of a service's tasks that are stopping. Never stale: the service may be gone, and
+        /// so may its tasks.
         ShortenStop { service: ServiceId, stop_grace: Duration [wire stop_grace_ns] } [level 6],
 
         /// Creates a network. Its number must be the next, and its name, VNI and subnet must be free.
@@ -152,8 +152,8 @@ declare! {
         RemoveNetwork { network: NetworkId },
         /// Removes the default network, which nothing may use, and creates this one in its place.
         ReplaceDefaultNetwork(network: Box<Network>) [level 7],
-        /// Changes the address of a node's gateway on a network, or takes it away. It must be free. A service or a
-        /// task may take it later.
+        /// Sets or releases the address of a node's gateway on a network. The address must be free. A service or a
+        /// task may preempt it later.
         SetGateway { node: NodeId, network: NetworkId, address: Option<Ipv4Addr> } [level 6],
 
         /// Adds a payload for a version of a secret, config or credential. Its number must be the next.
@@ -167,8 +167,8 @@ declare! {
         RemoveContent { content: ContentId, version: u64 } [level 6],
         /// Garbage-collects unused versions, and payloads that were not referenced in time.
         DropPayloads [level 6],
-        /// Records the progress of a host's certificate, or forgets the host. Stale if that has changed since; the
-        /// version is 0 if nothing was recorded.
+        /// Records the progress of a host's certificate, or removes the record. Stale if the record has changed since;
+        /// the version is 0 if there was none.
         SetCertificate { host: String, version: u64, certificate: Option<Box<HostCertificate>> } [level 6],
 
         /// Records the set to which a service or a network belongs. Follows the change that the set makes to it.
@@ -180,7 +180,7 @@ declare! {
         /// Records the outcome of the release that the entry `index` has applied. Never stale: ignored if that release
         /// is gone.
         SetOutcome { owner: String, index: u64, outcome: ReleaseOutcome, reason: String } [level 7],
-        /// Forgets the releases of an owner whose objects are removed.
+        /// Deletes the releases of an owner whose objects are removed.
         DropReleases { owner: String } [level 6],
 
         /// Creates a task in a slot.
@@ -306,7 +306,7 @@ declare! {
 }
 
 impl Report {
-    /// The report without what managers of a lower level cannot store.
+    /// Strips the fields that managers at a lower feature level cannot store.
     pub fn at_level(self, level: u32) -> Self {
         if level >= 7 { self } else { Self { exposed_port: 0, closed_ports: Vec::new(), ..self } }
     }

@@ -69,14 +69,14 @@ impl State {
         users.map(|service| service.spec.name.as_str())
     }
 
-    /// Whether the two states certainly have the same contents. The comparison only looks at pointers, so `false` may
-    /// be wrong.
+    /// Whether the two states are known to have the same secrets, configs and credentials. It only compares pointers,
+    /// so false negatives are possible.
     pub(crate) fn shares_contents_with(&self, other: &Self) -> bool {
         self.contents.ptr_eq(&other.contents)
     }
 
-    /// Whether the two states certainly have the same contents, payloads, orders, releases, services and tasks, so that
-    /// the same payloads are needed. The comparison only looks at pointers, so `false` may be wrong.
+    /// Whether the two states are known to have the same contents, payloads, orders, releases, services and tasks, and
+    /// so need the same payloads. It only compares pointers, so false negatives are possible.
     pub(crate) fn needs_the_same_payloads(&self, other: &Self) -> bool {
         self.contents.ptr_eq(&other.contents)
             && self.payloads.ptr_eq(&other.payloads)

@@ -164,7 +164,7 @@ pub(crate) fn between(before: &State, after: &State, applied: &Applied, at: Time
 struct EventCollector {
     index: u64,
     at: Timestamp,
-    /// Whether to report health events; managers of a lower level do not know these actions.
+    /// Whether to report health events; managers at a lower feature level do not support these actions.
     reports_health: bool,
     events: Vec<Event>,
 }
@@ -221,7 +221,7 @@ impl EventCollector {
         if new.status != old.status && !new.message.is_empty() {
             changed.push(("message".into(), new.message.clone()));
         }
-        // A new session of a node that was present all along is not an event.
+        // A new session is not an event if the node never went away.
         if !changed.is_empty() {
             self.add(subject, Action::Update, &new.hostname, changed);
         }

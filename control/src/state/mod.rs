@@ -295,14 +295,14 @@ impl State {
         self.addresses.range(all).map(|((_, address), owner)| (*address, *owner))
     }
 
-    /// Whether the two states certainly have the same nodes. The comparison only looks at pointers, so
-    /// `false` may be wrong.
+    /// Whether the two states are known to have the same nodes. It only compares pointers, so false negatives are
+    /// possible.
     pub fn shares_nodes_with(&self, other: &Self) -> bool {
         self.nodes.ptr_eq(&other.nodes)
     }
 
-    /// Whether the two states may differ in more than tasks. The comparison only looks at pointers, so `true`
-    /// may be wrong.
+    /// Whether the two states may differ in anything other than tasks. It only compares pointers, so false positives
+    /// are possible.
     pub fn differs_outside_tasks(&self, other: &Self) -> bool {
         let same_cluster = match (&self.cluster, &other.cluster) {
             (Some(one), Some(other)) => Arc::ptr_eq(one, other),

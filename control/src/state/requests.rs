@@ -68,8 +68,8 @@ impl<A: Clone> Requests<A> {
         self.order.iter().rev().find(|(existing, _)| *existing == request).map(|(_, at)| *at)
     }
 
-    /// Remembers a request, and forgets those that are too old or too many. Returns `false` and changes
-    /// nothing if it is already known.
+    /// Records a request, and evicts the oldest ones beyond the age and count limits. Returns `false` and changes
+    /// nothing if the request is already recorded.
     pub fn note(&mut self, request: RequestId, at: Timestamp, response: A) -> bool {
         if self.responses.contains_key(&request) {
             return false;

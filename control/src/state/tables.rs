@@ -5,7 +5,7 @@
 ///
 /// A row has the table's name, the type of its keys, the [declared](crate::each_declared) type of its objects, and
 ///
-/// - `record`: its alternative of `Record` in `store.proto`, unless it is written in a way of its own;
+/// - `record`: its `oneof` variant of `Record` in `store.proto`, unless it has a custom encoding;
 /// - `key`: the field of an object that is its key, or `put`: the method that stores an object and indexes it.
 #[macro_export]
 macro_rules! each_table {

@@ -34,7 +34,7 @@ impl State {
         self.volume_reports.get(&node).map_or(&[], |report| &report.copies)
     }
 
-    /// All copies on a node. A node before level 7 reports only names.
+    /// All copies on a node. A node below feature level 7 reports only names.
     pub fn copies_on(&self, node: NodeId) -> impl Iterator<Item = VolumeCopy> {
         let reported = self.reported_copies(node);
         let is_unreported = move |name: &&String| {

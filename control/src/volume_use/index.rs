@@ -1,4 +1,4 @@
-//! The users of each volume, and the placement groups that follow: slots that share a volume run on one node.
+//! The users of each volume, and the resulting placement groups: slots that share a volume run on one node.
 
 use super::{Use, anonymous, anonymous_prefix, is_standalone, of_slot, of_task};
 use crate::ids::NodeId;
@@ -54,7 +54,7 @@ impl VolumeSlot {
         self.tasks.iter().any(|task| task.node.is_none() && task.is_live() && task.is_wanted())
     }
 
-    /// Whether the service would rather start without its data than wait for it.
+    /// Whether the service fails over without its data instead of waiting for it.
     pub(crate) fn fails_over(&self) -> bool {
         self.service.spec.task.on_node_loss.is_some_and(|policy| policy != OnNodeLoss::Wait)
     }
@@ -132,13 +132,13 @@ impl Index {
         self.copies.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// The placement group of a volume: its active members, their other volumes that have one current copy, the
-    /// members of those, and so on.
+    /// The placement group of a volume: its active members, their other single-copy volumes, the members of those,
+    /// and so on transitively.
     pub(crate) fn group(&self, state: &State, name: &str) -> (Vec<&VolumeSlot>, BTreeSet<String>) {
         self.group_by(name, |used| state.volume(&used.name).is_some_and(|it| it.scope == VolumeScope::Single))
     }
 
-    /// As [`Self::group`], through the uses for which `links` holds.
+    /// Like [`Self::group`], but follows only the uses for which `links` returns true.
     pub(crate) fn group_by(
         &self,
         name: &str,
@@ -251,7 +251,7 @@ fn is_present(state: &State, node: NodeId) -> bool {
 }
 
 impl Affinity {
-    /// Whether the rule forbids running beside the tasks of this service.
+    /// Whether this is an anti-affinity rule that forbids running next to the tasks of this service.
     pub(crate) fn is_exclusion_of(&self, service: &str) -> bool {
         self.rule == AffinityRule::Apart && self.weight.is_none() && self.service == service
     }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 pub(crate) struct Use {
     /// The name of the [`Volume`].
     pub(crate) name: String,
-    /// The source as the mount has it; empty for an anonymous volume.
+    /// The source as written in the mount; empty for an anonymous volume.
     pub(crate) source: String,
     pub(crate) kind: VolumeKind,
     pub(crate) writes: bool,
@@ -48,7 +48,7 @@ pub(crate) fn of_slot(state: &State, service: &Service, spec: &TaskSpec, slot: S
     for mount in spec.mounts() {
         let found = match mount {
             Mount::Volume { .. } => named(service, mount, &placeholders),
-            // A reader follows the files that another service of its stack writes.
+            // A read-only mount is placed with the files that another service of its stack writes.
             Mount::Bind { source, read_only: true, .. } => {
                 host_path(service, mount, source, slot, &placeholders)
                     .filter(|used| runs_on_one_node(service) && state.volume(&used.name).is_some())
@@ -112,7 +112,7 @@ pub(crate) fn is_pinned(state: &State, task: &Task) -> bool {
     task.spec.volumes().next().is_some() || of_task(state, task).iter().any(is_local)
 }
 
-/// Whether a task got its node before one of its volumes was given another copy.
+/// Whether a task was assigned to its node before one of its volumes switched to another copy.
 pub(crate) fn is_outdated(state: &State, task: &Task) -> bool {
     let assigned = task.history.iter().find(|step| step.to == Step::Observed(Observed::Assigned));
     let Some(assigned) = assigned else { return false };
@@ -242,7 +242,7 @@ fn host_path(
     let owner = stack.or_else(|| service.spec.labels.get(STACK_LABEL)).unwrap_or(&service.spec.name);
     let path = placeholders.fill(source);
     let path = if path == "/" { &path } else { path.trim_end_matches('/') };
-    // A slot keeps its name when the service is scaled.
+    // Scaling the service must not change the name that a slot uses.
     let is_own = slot != Slot::Replica(1) && !service.spec.mode.is_job() && !shares_between_replicas(service);
     let name =
         if is_own { format!("{}.{slot}:{path}", service.spec.name) } else { format!("{owner}:{path}") };
@@ -259,7 +259,7 @@ fn is_unpredictable(source: &str) -> bool {
     source.contains("{{") && [".Node.", ".Task.ID", ".Task.Name"].iter().any(|word| source.contains(word))
 }
 
-/// Whether all tasks of a service can follow one copy of a volume.
+/// Whether all tasks of a service can run on the node that has a volume's only copy.
 pub(crate) fn runs_on_one_node(service: &Service) -> bool {
     match service.spec.mode {
         Mode::Replicated { replicas } => replicas <= 1 || shares_between_replicas(service),
@@ -278,7 +278,7 @@ fn shares_between_replicas(service: &Service) -> bool {
         && !service.endpoint.ports.iter().any(|port| port.mode == PortMode::Host)
 }
 
-/// Whether the service is a container of `rswarm run`.
+/// Whether the service is a standalone container created by `rswarm run`.
 pub(crate) fn is_standalone(service: &Service) -> bool {
     service.spec.task.containers.iter().any(|container| container.profile.standalone)
 }

@@ -1,4 +1,4 @@
-//! Decides which node has the current copy of one volume. When in doubt, it decides on none, and tasks wait.
+//! Decides which node has a volume's current copy. If that is ambiguous, no node is chosen and tasks wait.
 
 use super::moves;
 use crate::ids::NodeId;
@@ -61,7 +61,7 @@ impl Volume {
         let former_home = self.home.and_then(|home| state.node(home)).map(|node| node.hostname.clone());
         let former_home = former_home.unwrap_or_else(|| self.former_home.clone());
         let (state, origin, failure) = (VolumeState::Unplaced, VolumeOrigin::Empty, String::new());
-        // The copy that a move has left may be the best that there is now.
+        // The copy left behind by a move may now be the best one available.
         let mut stale = self.stale.clone();
         stale.retain(|copy| copy.expires_at.is_none());
         Self { state, origin, home: None, former_home, failure, stale, ..moves::aborted(self) }
@@ -153,12 +153,12 @@ impl Facts<'_> {
     }
 
     fn needs_per_node(&self, volume: &Volume) -> bool {
-        // A volume that was created by hand with options is whatever each node's options say.
+        // A volume that was created manually with driver options is defined by each node's own options.
         let has_options = volume.kind == VolumeKind::Named && self.active().any(|(_, copy)| copy.has_options);
         has_options || self.index.users(self.name).any(|(_, used)| used.per_node)
     }
 
-    /// Whether the members cannot run on one node. A container of `rswarm run` never moves a service's volume.
+    /// Whether the members cannot run on one node. A standalone container never moves a service's volume.
     fn is_split(&self, volume: &Volume) -> bool {
         let home = volume.home.and_then(|home| self.state.node(home));
         let is_away =
@@ -245,7 +245,7 @@ impl Facts<'_> {
         }
     }
 
-    /// Whether all writers would rather start empty than wait for the home, and it is their only way to start.
+    /// Whether all writers are configured to fail over with an empty volume, and cannot start otherwise.
     fn fails_over(&self, volume: &Volume, home: &Node) -> bool {
         let writers = self.writers();
         let may_write =
@@ -258,14 +258,14 @@ impl Facts<'_> {
             && writers.iter().any(|unit| unit.is_waiting())
             && writers.iter().all(|unit| unit.fails_over())
             && self.index.group(self.state, self.name).0.iter().all(|unit| {
-                // The group runs on one node, so a single member that waits for its data holds all others.
+                // The group runs on one node, so a single member that waits for its data blocks all others.
                 unit.fails_over()
                     || !unit.uses.iter().any(|used| used.member && used.writes)
                     || is_standalone(&unit.service)
             })
     }
 
-    /// Chooses the home from the copies alone, never by their age.
+    /// Chooses the home node based only on the reported copies, ignoring their age.
     fn by_copies(&self, volume: Volume) -> Volume {
         let is_eligible =
             |copy: &VolumeCopy| volume.origin != VolumeOrigin::Unstamped || copy.generation == 0;
@@ -283,7 +283,7 @@ impl Facts<'_> {
             ([], _) if is_doubtful => return Volume { state: VolumeState::Undecided, ..volume },
             ([], _) => eligible.iter().map(|(node, _)| *node).find(allows),
             ([only], _) | (_, [only]) => Some(*only),
-            // A device has no generations, so nothing but the constraints tells its copies apart.
+            // A device has no generations, so only the constraints can select one of its copies.
             _ if !volume.kind.is_managed() => allowed.first().copied(),
             _ => return Volume { state: VolumeState::Undecided, ..volume },
         };
@@ -321,7 +321,7 @@ impl Facts<'_> {
         Volume { origin, ..volume.returned_to(node, self.now) }
     }
 
-    /// Lets the copies that moves have left expire, and forgets those that are gone. Returns the next expiry.
+    /// Expires the copies left behind by moves, and forgets those that are gone. Returns the next expiry time.
     fn expire(&self, volume: &mut Volume) -> Option<Timestamp> {
         let is_there = |node: NodeId, generation: u64| {
             self.copies.iter().any(|it| it.0 == node && it.1.generation == generation && !is_removed(it))
@@ -343,7 +343,7 @@ impl Facts<'_> {
         volume.stale.iter().filter_map(|copy| copy.expires_at).filter(|at| !is_due(*at)).min()
     }
 
-    /// Whether the record says nothing that a later service would need.
+    /// Whether the record holds no information that a future service would need.
     fn is_unneeded(&self, volume: &Volume) -> bool {
         let has_no_data = match volume.scope {
             VolumeScope::Single => matches!(volume.state, VolumeState::Unplaced | VolumeState::Undecided),
@@ -362,7 +362,7 @@ impl Facts<'_> {
             .map(|(unit, _)| unit)
     }
 
-    /// The members that write. Containers of `rswarm run` are included only if no service writes.
+    /// The members that write. Standalone containers are included only if no service writes.
     fn writers(&self) -> Vec<&VolumeSlot> {
         let all =
             self.index.users(self.name).filter(|(_, used)| used.member && used.writes).map(|(unit, _)| unit);

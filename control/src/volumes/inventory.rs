@@ -23,7 +23,7 @@ pub struct VolumeListing {
 }
 
 impl VolumeListing {
-    /// Whether a copy holds files that no task will get, and that nobody has decided on.
+    /// Whether a copy holds files that no task will use, and has not been marked to be kept or deleted.
     pub fn is_forgotten(&self, node: NodeId, copy: &VolumeCopy) -> bool {
         let Some(volume) = self.volume.as_ref().filter(|volume| volume.kind.is_managed()) else {
             return false;
@@ -145,7 +145,7 @@ pub(crate) fn find(state: &State, name: &str) -> Result<VolumeListing, Rejection
     })
 }
 
-/// The volumes that services outside the set of `owner` reference, even services without tasks.
+/// The volumes referenced by services that do not belong to `owner`, including services without tasks.
 pub fn needed_outside(state: &State, owner: &str) -> Vec<String> {
     let is_other = |name: &String| {
         state.service_named(name).is_some_and(|it| it.declaration.as_ref().is_none_or(|it| it.owner != owner))

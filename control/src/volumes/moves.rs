@@ -23,7 +23,7 @@ const SOURCE_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// The delay before a failed automatic move is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// Takes each move to its next phase.
+/// Advances each move to its next phase.
 pub(super) fn advance(builder: &mut PlanBuilder, index: &Index) {
     let mut moves: BTreeMap<(u64, NodeId), Vec<Arc<Volume>>> = BTreeMap::new();
     for volume in builder.state().cluster_volumes() {
@@ -66,7 +66,7 @@ pub(super) fn begin(builder: &mut PlanBuilder, index: &Index) {
             homes.filter_map(|volume| Some((volume, state.node(volume.single_home()?)?))).collect();
         let Some((first, home)) = homes.first() else { continue };
         let is_misplaced = homes.iter().any(|(_, other)| other.id != home.id || must_leave(&[unit], other));
-        // A task that runs well is left alone, even if the cluster would place it elsewhere today.
+        // A healthy task is left alone, even if the scheduler would now place it elsewhere.
         if !is_misplaced || !wants_node(state, unit) || seen.contains(&first.name) {
             continue;
         }
@@ -119,7 +119,7 @@ pub(crate) fn plan(
         return Err(why);
     }
     let generations = moved.iter().map(|volume| volume.next_generation(index.copies(&volume.name), now));
-    // Moves are told apart by their generation.
+    // Each move is identified by a unique generation.
     let others = state.cluster_volumes().filter_map(|volume| Some(volume.transfer.as_ref()?.generation + 1));
     let generation = generations.chain(others).max().unwrap_or_default();
     let transfer = Some(VolumeMove { target: target.id, generation, finalizing: false, downtime_max });
@@ -128,7 +128,7 @@ pub(crate) fn plan(
     Ok(moved.into_iter().map(|volume| begun(volume).change(false)).collect())
 }
 
-/// The volume without its move, if it has one. The source then unseals its copy.
+/// Aborts the volume's move, if it has one. The source then unseals its copy.
 pub(crate) fn aborted(volume: Volume) -> Volume {
     let aborted = volume.transfer.as_ref().map_or(volume.aborted, |transfer| transfer.generation);
     Volume { transfer: None, aborted, ..volume }

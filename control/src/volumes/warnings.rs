@@ -50,7 +50,8 @@ pub(crate) fn warnings(state: &State, id: ServiceId) -> Vec<String> {
     warnings.into_iter().filter(|warning| seen.insert(warning.clone())).take(WARNINGS_MAX).collect()
 }
 
-/// A service that mounts a directory above another one's host path is not placed with it, since it may span several.
+/// Warns about a service that mounts a parent directory of another service's host path. The two are not co-located,
+/// because the directory may contain the host paths of several services.
 fn around_host_paths(state: &State, service: &Service) -> Option<String> {
     let owner = &service.declaration.as_ref()?.owner;
     if service.spec.mode.is_global() || !service.spec.task.placement.constraints.is_empty() {
@@ -76,7 +77,7 @@ fn around_host_paths(state: &State, service: &Service) -> Option<String> {
     })
 }
 
-/// The anonymous volumes that are emptied with each task.
+/// The anonymous volumes whose data is lost whenever a task is replaced.
 fn discarded(state: &State, service: &Service) -> Vec<String> {
     if volume_use::anonymous_prefix(service, Slot::Replica(1)).is_some() || volume_use::is_standalone(service)
     {

@@ -21,7 +21,7 @@ pub(super) fn basic_auth(options: &mut Options<'_>) -> Result<Middleware, String
 }
 
 pub(super) fn forward_auth(options: &mut Options<'_>) -> Result<Middleware, String> {
-    // Forwarding headers are the gateway's own, response bodies are streamed, and locations are passed on as they are.
+    // These need no action: the gateway sets forwarding headers itself, streams bodies and preserves `Location`.
     for satisfied in ["trustforwardheader", "maxresponsebodysize", "maxbodysize", "preservelocationheader"] {
         options.raw(satisfied);
     }

@@ -7,7 +7,7 @@ use crate::Pattern;
 /// Whether labels satisfy constraints. Empty constraints select every service.
 ///
 /// # Errors
-/// If the constraints are not valid, whatever the labels are.
+/// If the constraints are invalid, regardless of the labels.
 pub fn satisfies(labels: &Labels, constraints: &str) -> Result<bool, String> {
     if constraints.is_empty() { Ok(true) } else { evaluate(&syntax::parse(constraints)?, labels) }
 }

@@ -20,7 +20,7 @@ const VALUES: [(&str, &str); 7] = [
     ("referrerpolicy", "referrer-policy"),
 ];
 
-/// Whether a header says where a message ends. Changing it would corrupt the body.
+/// Whether a header controls message framing. Changing it would corrupt the body.
 pub(crate) fn is_framing_header(name: &str) -> bool {
     ["content-length", "transfer-encoding"].contains(&name)
 }

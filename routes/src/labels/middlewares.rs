@@ -4,7 +4,7 @@ use super::options::Options;
 use super::{Warning, access, headers};
 use crate::{Middleware, PathRewrite, Pattern, Redirect};
 
-/// The kinds that only tune a request that is allowed anyway.
+/// The kinds that are safe to ignore, because they do not affect whether a request is allowed.
 const WITHOUT_EFFECT: [&str; 5] = ["circuitbreaker", "contenttype", "errors", "grpcweb", "retry"];
 /// The kinds that release b9d63a4a applied. It blocked routers with others.
 const RELEASED: [&str; 10] = [
@@ -141,9 +141,9 @@ fn regex(options: &mut Options<'_>) -> Result<Pattern, String> {
     Pattern::new(Some(options.text("regex")).filter(|it| !it.is_empty()).ok_or("its regex is missing")?)
 }
 
-/// The middlewares with these names, in their order. A name may end with its provider, as in `auth@swarm`. Those of other
-/// providers, such as `auth@file`, must be defined under their whole names, because a service's own `auth` may be weaker.
-/// `scope` names the router, whose limits have counters of their own.
+/// Resolves middleware names, in order. A name may end with its provider, as in `auth@swarm`. Middlewares of other
+/// providers, such as `auth@file`, must be defined under their full names, because a service's own `auth` may be
+/// weaker. `scope` identifies the router, so that its limits get separate counters.
 pub(super) fn resolve<'a>(
     names: &[String],
     scope: &str,

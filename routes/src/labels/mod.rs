@@ -1,5 +1,5 @@
-//! Reads Traefik's labels as routes. A label without an effect gets a warning. One that might protect something and
-//! cannot be applied blocks the requests that it might have protected.
+//! Parses Traefik labels into routes. An ignored label causes a warning. Security-relevant labels fail closed: if one
+//! cannot be applied, the requests that it might have protected are blocked.
 //!
 //! Middlewares belong to the whole cluster: those in the labels of one service may be used by others.
 
@@ -39,8 +39,8 @@ const ROUTES_MAX: usize = 4_096;
 pub struct Context<'a> {
     /// The service's name.
     pub service: &'a str,
-    /// The cluster's settings. Without any, labels were enabled by release b9d63a4a, and only the routers that it served
-    /// are served.
+    /// The cluster's settings. `None` means that labels were enabled under release b9d63a4a, so only the routers that
+    /// it supported are served.
     pub settings: Option<&'a LabelSettings>,
     /// The port for routers that name none; 0 if it is not known.
     pub default_port: u16,
@@ -147,7 +147,7 @@ fn is_traefik(label: &str) -> bool {
     label.get(..8).is_some_and(|prefix| prefix.eq_ignore_ascii_case("traefik."))
 }
 
-/// The labels of one service by the objects that they describe, with lowercase names.
+/// The labels of one service, grouped by the object that they describe, with lowercase names.
 #[derive(Default)]
 struct Objects<'a> {
     routers: BTreeMap<String, Options<'a>>,

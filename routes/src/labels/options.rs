@@ -54,7 +54,7 @@ impl<'a> Options<'a> {
         self.0.keys().any(|name| name.starts_with(prefix))
     }
 
-    /// Fails if an option is left, for objects whose options may protect something.
+    /// Fails if any option is unread. Used for objects whose options may be security-relevant.
     pub(super) fn deny_rest(&self) -> Result<(), String> {
         self.0.values().next().map_or(Ok(()), |(label, _)| Err(format!("{label} is not supported")))
     }

@@ -9,7 +9,7 @@ use crate::{EntryPoints, HostRule, LabelRouter, LabelSettings, Middleware, PathR
 
 /// Traefik's service that responds with 418 to every request.
 const NOOP: &str = "noop@internal";
-/// The reason for a router that an upgrade must not publish.
+/// The reason shown for a held router, which an upgrade must not start serving on its own.
 const HELD: &str =
     "earlier versions did not serve it; run `rswarm http enable --dry-run`, and then `rswarm http enable`";
 
@@ -52,7 +52,7 @@ impl Router {
         let (backend, is_new) = connect(name, options, settings, scope, &mut template);
         let names = options.list("entrypoints");
         let listed = ListedEntryPoints::new(&names, settings);
-        // Release b9d63a4a served a router that lists only port 80 there, even with `tls`.
+        // Release b9d63a4a served a router that lists only port 80 over plain HTTP, even with `tls`.
         let was_plain = scope.context.settings.is_none() && listed.http && !listed.https;
         template.entry_points = listed.ports(names.is_empty(), is_tls && !was_plain);
         let was_dropped = parsed.condition.is_some() || listed.is_new || backend != Ok(false);
@@ -108,7 +108,7 @@ impl Router {
         self.alternatives.iter().map(|rule| &rule.host).filter(|_| !self.is_approximate)
     }
 
-    /// Its routes. An invalid rule without a host blocks the `own` hosts of its service, and not the whole cluster.
+    /// The router's routes. An invalid rule without a host blocks only its service's `own` hosts, not all hosts.
     pub(super) fn routes(&self, own: &[&HostRule]) -> Vec<Route> {
         let route = |rule: Rule| Route { rule, ..self.template.clone() };
         let routes = self.alternatives.iter().flat_map(|rule| match &rule.host {
@@ -125,7 +125,7 @@ impl Router {
     }
 }
 
-/// Lets held routers take effect where they only restrict requests that the same port of the service already gets.
+/// Enables held routers that only restrict access to requests that the same port of the service already receives.
 pub(super) fn release_restrictions(routes: &mut [Route]) {
     let is_held = |route: &Route| route.router.as_ref().is_some_and(|router| router.is_held);
     let served: Vec<Route> =
@@ -155,8 +155,8 @@ pub(super) fn is_option(name: &str) -> bool {
         || name.starts_with("observability.")
 }
 
-/// Sets the backend and the middlewares of a route. Returns whether release b9d63a4a did not support the backend (or
-/// why there is none), and whether it did not support one of the middlewares.
+/// Sets the backend and the middlewares of a route. Returns whether the backend is unsupported by release b9d63a4a (or
+/// the error if there is no backend), and whether any middleware is unsupported by that release.
 fn connect(
     name: &str,
     options: &mut Options<'_>,
@@ -211,7 +211,7 @@ impl ListedEntryPoints {
                 _ if is_in(&settings.https_entry_points) => listed.https = true,
                 "web" | "http" | "webinsecure" => listed.http = true,
                 "websecure" | "https" | "websecured" => listed.https = true,
-                // Traefik's own, for its dashboard.
+                // Traefik's internal entry point for its dashboard.
                 "traefik" => {}
                 _ => listed.unknown = Some(name.clone()),
             }

@@ -106,7 +106,7 @@ fn has_variables(text: &str) -> bool {
     text.split('{').skip(1).any(|rest| rest.starts_with(|c: char| c.is_ascii_alphabetic()))
 }
 
-/// The expression for a text with variables. `default` is for those without an expression of their own.
+/// Builds the regular expression for a template. `default` is used for variables without their own expression.
 fn template(text: &str, default: &str, end: &str) -> Result<Pattern, String> {
     let (mut pattern, mut rest) = (String::from("^"), text);
     while let Some((literal, inner)) = rest.split_once('{') {

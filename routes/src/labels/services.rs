@@ -15,7 +15,7 @@ pub(super) struct Backend {
     pub(super) cookie: Option<String>,
     /// The names of the middlewares that run after the router's.
     pub(super) middlewares: Vec<String>,
-    /// Whether release b9d63a4a could not reach it.
+    /// Whether release b9d63a4a did not support this backend.
     pub(super) is_new: bool,
 }
 

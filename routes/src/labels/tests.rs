@@ -2,7 +2,7 @@ use super::*;
 use crate::{Request, Router};
 use proptest::prelude::*;
 
-/// An open router for `a.test`, and a password that others can use.
+/// An unprotected router for `a.test`, and a password middleware that other routers can use.
 const OPEN: &str = "http.routers.open.rule=Host(`a.test`)
     http.services.web.loadbalancer.server.port=80
     http.middlewares.auth.basicauth.users=ann:{SHA}x=";
@@ -35,7 +35,7 @@ fn outcome(routes: &[Route], line: &str) -> String {
     }
 }
 
-/// The outcome beside the open router, with a second router `x` that has these options.
+/// The outcome when a second router `x` with these options is added to the unprotected one.
 fn beside_open(options: &str, settings: Option<&LabelSettings>, line: &str) -> String {
     let options: Vec<String> =
         options.split(" ; ").map(|option| format!("http.routers.x.{option}")).collect();
@@ -194,7 +194,7 @@ fn labels_without_an_effect_get_a_warning() {
     }
 }
 
-/// The middlewares of a router that names these, when other services have these labels.
+/// The middlewares of a router that references these names, when other services have these labels.
 fn steps(names: &str, others: &str) -> Vec<String> {
     let text = format!("http.routers.a.rule=Host(`a`)\nhttp.routers.a.middlewares={names}");
     let route = reading(&text, Some(&LabelSettings::default()), others).routes.remove(0);

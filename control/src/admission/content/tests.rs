@@ -334,7 +334,7 @@ fn a_dry_run_shows_versions_and_the_services_that_are_updated() {
     }
 }
 
-/// The tasks of a service that are to run.
+/// The tasks of a service that should be running.
 fn wanted(testbed: &Testbed, service: ServiceId) -> Vec<TaskId> {
     let tasks = testbed.tasks(service);
     tasks.iter().filter(|task| task.is_live() && task.is_wanted()).map(|task| task.id).collect()

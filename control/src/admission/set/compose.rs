@@ -48,13 +48,14 @@ pub(super) fn is_retried(state: &State, set: &DeclaredSet, service: &Service, is
     })
 }
 
-/// Whether a task that has exited was a server, not a one-shot: a deployment would have seen it running, or it has clients.
+/// Whether an exited task was a server rather than a one-shot command: it ran long enough for a deployment to
+/// consider it stable, or its service has external clients.
 fn is_server(service: &Service, task: &Task) -> bool {
     let has_run = task.status.running_at.is_some_and(|since| task.status.at.since(since) >= STABLE);
     has_run || service.spec.endpoint.has_clients()
 }
 
-/// Whether a change only marks a service of an earlier version as one of a Compose project.
+/// Whether a change only marks a service deployed by an earlier version as part of a Compose project.
 pub(super) fn is_takeover(state: &State, change: &Change) -> bool {
     let Change::Declare { object: Object::Service(id), declaration } = change else { return false };
     let former = state.service(*id).and_then(|service| service.declaration.as_ref());

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The services of a set that wait for their dependencies.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Gating {
-    /// New services and updates, whose data is treated by this policy.
+    /// New services and updates. The policy applies to data that the updates would strand.
     All(DataPolicy),
     /// Only new services.
     NewServices,
@@ -20,8 +20,8 @@ pub(super) enum Gating {
     None,
 }
 
-/// Turns the `changes` that lead from `before` to `ungated` into those that respect dependencies, and returns them with
-/// the state that they lead to.
+/// Rewrites `changes`, which turn `before` into `ungated`, so that they respect dependencies. Returns the rewritten
+/// changes and the resulting state.
 pub(super) fn apply(
     before: &State,
     ungated: State,
@@ -92,7 +92,7 @@ fn rewrite(changes: Vec<Change>, next: &BTreeMap<ServiceId, (&Service, Option<Pe
             }
             Change::ShortenStop { service, .. } if waits(&service) => {}
             Change::SetPending { service, .. } if next.contains_key(&service) => {}
-            // A service that the set does not name has a new version of a secret. Its update may have been moved.
+            // A service outside the set got a new secret version. This goes last, as its update may have moved.
             Change::SetPending { service, pending, .. } => {
                 last.push(Change::SetPending { service, version: None, pending });
             }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 pub struct Owned {
     /// The services, by id.
     pub services: Vec<Arc<Service>>,
-    /// The networks, by id, without those that only wait for their last task.
+    /// The networks, by id, excluding those that will be removed once their last task stops.
     pub networks: Vec<Arc<Network>>,
     /// The secrets and configs, by id.
     pub contents: Vec<Arc<Content>>,
@@ -51,7 +51,7 @@ impl Owned {
         self
     }
 
-    /// Without these services, and the objects that they use.
+    /// Excludes these services and the objects that they use.
     pub(super) fn without(mut self, names: &BTreeSet<String>) -> Self {
         let retained: Vec<_> =
             self.services.extract_if(.., |service| names.contains(&service.spec.name)).collect();

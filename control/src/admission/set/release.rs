@@ -10,8 +10,8 @@ use crate::{hidden, level};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The release of an owner with this number, or the last one before the current that has not failed. A superseded
-/// one is chosen only if none has succeeded.
+/// Finds the owner's release number `to`. By default, finds the latest earlier release that did not fail; a
+/// superseded release is chosen only if none has succeeded.
 pub fn find_release<'a>(
     state: &'a State,
     owner: &str,
@@ -135,8 +135,8 @@ fn has_changed(release: &Release, service: &str) -> bool {
     release.changes.contains_key(&format!("service {service}"))
 }
 
-/// The set that rolls back to a release. It skips what no release has changed since: services that this one omitted,
-/// and secrets and configs that were updated manually.
+/// Builds the apply set for a rollback to `former`. It leaves alone what no later release changed: services that
+/// `former` omitted, and secrets and configs that were updated manually.
 pub(super) fn for_rollback(state: &State, former: &Release) -> DeclaredSet {
     let releases = state.releases_of(&former.set.owner);
     let later = || releases.iter().filter(|release| release.number > former.number);
@@ -148,7 +148,7 @@ pub(super) fn for_rollback(state: &State, former: &Release) -> DeclaredSet {
     set.services.retain(|service| !keep.contains(&service.spec.name));
     let since = &releases[releases.partition_point(|release| release.number < former.number)..];
     for content in &mut set.contents {
-        // A value that repeats the last release's changes nothing.
+        // Repeating the last release's value is a no-op, which preserves the manual update.
         content.payload = rotated(state, since, content).unwrap_or(content.payload);
     }
     DeclaredSet { keep, ..set }
@@ -162,7 +162,7 @@ fn rotated(state: &State, releases: &[&Arc<Release>], content: &ContentSpec) -> 
     };
     let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
     let (deployed, current) = (of(releases.last()?)?, state.content_named(*kind, name)?.current().1.payload);
-    // A release has a new value without changing anything if the file has caught up with such an update.
+    // If the project file was edited to match a manual update, a release has a new value but records no change.
     let has_caught_up = releases.windows(2).any(|pair| {
         let differs = of(pair[0]).zip(of(pair[1])).is_some_and(|(old, new)| bytes(old) != bytes(new));
         differs && pair[1].outcome.is_some() && !pair[1].changes.contains_key(&format!("{kind} {name}"))

@@ -15,12 +15,12 @@ use crate::{allocator, host_network};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A set, with what all of its steps need to know about it.
+/// An apply set, with the context that all of its steps share.
 pub(super) struct Context<'a> {
     set: &'a DeclaredSet,
     /// The owner's latest release.
     last: Option<&'a Arc<Release>>,
-    /// The services for whose completion others wait.
+    /// The services that others wait for to complete.
     awaited: BTreeSet<&'a str>,
     /// The static addresses of its services, which no virtual IP may take.
     static_addresses: BTreeSet<std::net::Ipv4Addr>,
@@ -295,14 +295,14 @@ fn avoid_static_addresses(
     Ok(())
 }
 
-/// A service's part of the settings of a Compose project.
+/// The Compose project settings that apply to one service.
 fn project(set: &DeclaredSet, spec: &ServiceSpec, former: Option<&Service>) -> Option<ComposeProject> {
     let project = set.compose.as_ref()?;
     let is_new = former.is_none();
     let former = former.and_then(|service| service.declaration.as_ref()?.compose.as_ref());
     let paths =
         spec.task.mounts().filter_map(Mount::data_path).filter(|path| project.create_paths.contains(*path));
-    // A path that is only read is created for a new service, and not if another service's writes are expected there.
+    // A read-only path is created only for a new service, and only if no service in the set writes to it.
     let is_written = |path| {
         set.services.iter().flat_map(|it| it.spec.task.mounts()).any(|it| it.data_path() == Some(path))
     };

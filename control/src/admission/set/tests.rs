@@ -34,7 +34,7 @@ fn env(mut task_of: ServiceSpec, value: &str) -> ServiceSpec {
     task_of
 }
 
-/// Applies a set, and returns what became of each object.
+/// Applies a set, and returns the outcome for each object.
 fn apply(testbed: &mut Testbed, set: &DeclaredSet) -> Result<Vec<String>, String> {
     let before = testbed.state.clone();
     testbed.ask(&Request::ApplySet(set.clone())).map_err(|refused| refused.to_string())?;

@@ -14,7 +14,8 @@ impl Transaction {
     }
 }
 
-/// Moves every time after `now` back: those until the snapshot's clock to `now`, and later ones by as much as the clock.
+/// Moves every timestamp after `now` back. Those up to the snapshot's clock become `now`; later ones are deadlines,
+/// and keep their remaining time.
 fn set_back(mut snapshot: Snapshot, now: Timestamp) -> Snapshot {
     let clock = snapshot.clock;
     let certificates = snapshot.certificates.clone();
@@ -37,7 +38,7 @@ mod tests {
     use crate::time::Timestamp;
     use std::time::Duration;
 
-    /// Every time in a text, of which the debug output of a state is full, in seconds.
+    /// Extracts every time, in seconds, from text such as the `Debug` output of a state.
     fn times(text: &str) -> impl Iterator<Item = f64> {
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '.');
         words.filter(|word| word.contains('.')).filter_map(|word| word.strip_suffix('s')?.parse().ok())

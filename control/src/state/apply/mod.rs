@@ -220,7 +220,7 @@ impl Transaction {
         Ok(())
     }
 
-    /// Takes the next object number, if it is the one that the proposal expects.
+    /// Allocates the next object number, if it is the one that the proposal expects.
     fn take_number(&mut self, number: u64) -> Result<Meta, Stale> {
         if self.state.cluster.is_none() {
             return stale("there is no cluster");

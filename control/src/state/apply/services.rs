@@ -158,7 +158,7 @@ impl Transaction {
         if since.is_some_and(|since| current != Some(since)) || (starts_automatically && current.is_some()) {
             return stale(format!("another rebalance of service {} was requested", service.spec.name));
         }
-        // An update that was not known when this was decided has ended the rebalance.
+        // A concurrent update has ended the rebalance since this change was proposed.
         if service.rebalance.is_none() && to.is_some_and(|to| !to.moving.is_empty()) {
             return stale(format!("service {} is no longer being rebalanced", service.spec.name));
         }
@@ -347,8 +347,8 @@ impl Transaction {
 }
 
 impl crate::state::State {
-    /// Another service than `id` that prevents publishing `port`. Ports that are published only on the tasks'
-    /// nodes do not conflict here; the scheduler keeps such tasks apart.
+    /// A service other than `id` that prevents publishing `port`. Host-mode ports do not conflict with each other
+    /// here; the scheduler keeps such tasks apart.
     pub fn port_holder(&self, id: ServiceId, port: &crate::model::PublishedPort) -> Option<&Arc<Service>> {
         self.services().filter(|service| service.id != id).find(|service| {
             service.endpoint.ports.iter().any(|held| {

@@ -125,7 +125,7 @@ impl Transaction {
 
     pub(super) fn shorten_stop(&mut self, service: ServiceId, grace: Duration) -> Result<(), Stale> {
         let slower: Vec<_> = self.state.slower_to_stop(service, grace).cloned().collect();
-        // Most tasks of a service share one spec, and still do afterwards.
+        // Most tasks of a service share one spec; preserve that sharing.
         let mut last: Option<(Arc<TaskSpec>, Arc<TaskSpec>)> = None;
         for task in slower {
             let existing = last.take().filter(|(before, _)| Arc::ptr_eq(before, &task.spec));

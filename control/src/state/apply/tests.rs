@@ -259,7 +259,7 @@ fn a_surviving_manager_is_alone_and_returning_ones_get_new_seats() {
     assert_eq!((node(&testbed, other).raft, node(&testbed, other).role), (None, Role::Manager));
     assert_eq!(testbed.state.managers(), 1);
 
-    // Another change to the manager gives it no seat.
+    // An unrelated change to the manager does not give it a Raft member ID.
     let drain = set(&testbed, Role::Manager, Availability::Drain);
     testbed.commit(vec![drain]).expect("in time");
     assert_eq!(node(&testbed, other).raft, None);
@@ -272,7 +272,7 @@ fn a_surviving_manager_is_alone_and_returning_ones_get_new_seats() {
     );
     testbed.commit(vec![reseat]).expect_err("it has one now");
 
-    // The last manager with a seat cannot be demoted, however many managers have none.
+    // The last Raft member cannot be demoted, even if there are other managers outside the Raft group.
     let lost = node(&testbed, other).raft;
     testbed.commit(vec![Change::Reseat { node: other, lost }]).expect("its log was lost");
     assert_eq!(node(&testbed, other).raft.map(|raft_id| raft_id.0), Some(4));

@@ -14,7 +14,7 @@ impl Transaction {
         restart: bool,
     ) -> Result<(), Stale> {
         let existing = self.state.volume(name).map_or(0, |existing| existing.version);
-        // An earlier change of this proposal may have set the version, which its author could only guess.
+        // An earlier change in this proposal may have set the version to the log index, which the proposer cannot know.
         if existing != version && existing != self.index {
             return stale(format!("volume {name} has changed"));
         }

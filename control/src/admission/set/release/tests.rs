@@ -35,7 +35,7 @@ fn rollback(testbed: &mut Testbed, to: Option<u64>) -> String {
     testbed.words(&Request::RollbackSet { owner: "shop".into(), to })
 }
 
-/// The variable of the service, the text of its config and its number of replicas.
+/// The service's environment variable, config content and replica count.
 fn runs(testbed: &Testbed) -> (String, String, Option<u32>) {
     let spec = &testbed.state.service_named("web").expect("it exists").spec;
     let container = &spec.task.containers[0];
