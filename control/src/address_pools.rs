@@ -22,7 +22,7 @@ pub fn default_pools() -> Vec<Subnet> {
     pools.into_iter().filter_map(|(base, prefix)| Subnet::new(Ipv4Addr::from(base), prefix).ok()).collect()
 }
 
-/// The blocks that a new subnet must not overlap, and those that it should not.
+/// The address ranges that a new subnet must not overlap (`taken`), and those that it avoids if possible (`routes`).
 #[derive(Debug, Default)]
 pub(crate) struct Occupied {
     /// The subnets of networks, and the addresses of nodes.
@@ -41,8 +41,8 @@ impl Occupied {
         Self { taken: state.networks().map(|network| network.subnet).chain(addresses).collect(), routes }
     }
 
-    /// The first free block of the pools with the first possible of these prefixes. If routes cover all free blocks,
-    /// as those of a corporate VPN may, it is one that overlaps a route, and `status` reports that.
+    /// Returns the first free subnet in the pools, trying `prefixes` in order. If host routes cover every free subnet
+    /// (as with some corporate VPNs), returns one that overlaps a route; `status` reports the overlap.
     pub(crate) fn free(
         &self,
         pools: &[Subnet],

@@ -164,7 +164,7 @@ fn is_complete(state: &State, service: ServiceId) -> bool {
     }
 }
 
-/// The changeable properties of a task that its node receives.
+/// The mutable fields of a task that are sent to its node.
 fn assigned_fields(task: &Task) -> impl PartialEq {
     let started = task.observed >= Observed::Starting;
     let unhealthy = task.status.health == Health::Unhealthy;

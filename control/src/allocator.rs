@@ -17,9 +17,9 @@ use std::sync::Arc;
 
 /// Range for published ports that users did not choose.
 pub const DYNAMIC_PORTS: RangeInclusive<u16> = 30_000..=32_767;
-/// The first network's id (VNI) on the wire; lower ids are left to other users of the same underlay.
+/// The lowest virtual network identifier (VNI); lower ones are left to other users of the same underlay.
 pub const VNI_MIN: u32 = 4_096;
-/// The last network id: ids have 24 bits.
+/// The highest VNI: the field has 24 bits.
 pub const VNI_MAX: u32 = 0x00ff_ffff;
 
 pub(crate) fn allocate(builder: &mut PlanBuilder) {
@@ -42,7 +42,7 @@ pub(crate) fn allocate(builder: &mut PlanBuilder) {
     }
 }
 
-/// The addresses that services want for their tasks. The subnets of networks do not overlap.
+/// The static IP addresses that services request for their tasks. The subnets of networks do not overlap.
 pub(crate) fn static_addresses(state: &State) -> BTreeSet<Ipv4Addr> {
     let specs = state.services().flat_map(|service| [&service.spec, service.desired()]);
     specs.flat_map(|spec| spec.task.addresses.values().copied()).collect()
@@ -110,9 +110,9 @@ pub(crate) fn full(network: &Network) -> String {
     )
 }
 
-/// A free address of a network, for the cluster's `number`th object. The search starts one address further
-/// for each object, so a released address stays unused for as long as possible and late packets for its
-/// former holder reach nobody.
+/// Finds a free address for the cluster's `number`th object. The search starts one address further for each
+/// object, so a released address stays unused for as long as possible and late packets for its previous owner do
+/// not reach another task.
 pub(crate) fn free_address(
     state: &State,
     network: &Network,
@@ -227,8 +227,8 @@ pub(crate) fn ports(
     Ok(ports)
 }
 
-/// The lowest port that no service has. Ports of this service count as taken too, since another of its
-/// entries may keep them.
+/// The lowest dynamic port that no service uses. This service's own ports are excluded too, since another of its
+/// port entries may keep them.
 fn free_port(state: &State, protocol: Protocol, taken: &BTreeSet<(u16, Protocol)>) -> Option<u16> {
     let in_use: BTreeSet<_> = state
         .services()
@@ -253,7 +253,7 @@ pub(crate) fn hosts(state: &State) -> impl Iterator<Item = (&Node, Subnet)> {
     members.filter_map(|node| Some((node.as_ref(), host(&node.addr)?)))
 }
 
-/// The IPv4 address of an `ip:port`, as a block.
+/// The IPv4 address of an `ip:port`, as a /32 subnet.
 pub(crate) fn host(addr: &str) -> Option<Subnet> {
     match addr.parse::<SocketAddr>().ok()?.ip().to_canonical() {
         IpAddr::V4(address) => Subnet::new(address, 32).ok(),
@@ -261,7 +261,7 @@ pub(crate) fn host(addr: &str) -> Option<Subnet> {
     }
 }
 
-/// The first block of the pools that overlaps none of `taken`.
+/// The first subnet in the pools that overlaps none of `taken`.
 pub(crate) fn free_block(pools: &[Subnet], prefix: u8, taken: &[Subnet]) -> Option<Subnet> {
     let pools = pools.iter().filter(|pool| pool.prefix() <= prefix && prefix <= 32);
     pools.into_iter().find_map(|pool| {
@@ -283,7 +283,7 @@ pub(crate) fn free_block(pools: &[Subnet], prefix: u8, taken: &[Subnet]) -> Opti
     })
 }
 
-/// The lowest unused network id.
+/// The lowest unused VNI.
 pub(crate) fn free_vni(state: &State) -> Option<u32> {
     let taken: BTreeSet<u32> = state.networks().map(|network| network.vni).collect();
     (VNI_MIN..=VNI_MAX).find(|vni| !taken.contains(vni))

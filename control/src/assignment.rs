@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-/// Everything that a node should hold. The node removes anything else.
+/// The complete desired state of a node. The node removes anything that is not listed.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Assignment {
     /// Tasks by id. Stopped tasks stay listed while they are in the task history, so that the node keeps their logs.
@@ -71,7 +71,7 @@ impl RouteFiles {
     }
 }
 
-/// A task, as far as its node needs to know it.
+/// The fields of a task that its node needs.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub struct AssignedTask {
@@ -81,7 +81,7 @@ pub struct AssignedTask {
     pub slot: Slot,
     pub spec: Arc<TaskSpec>,
     pub desired: Desired,
-    /// Whether the managers know that the task has ended, in any way: it must not run.
+    /// Whether the managers have recorded a terminal state for the task, in which case it must not run.
     pub ended: bool,
     /// Whether the managers know that the task was started: a node that has no trace of it must not start it
     /// again.
@@ -89,7 +89,7 @@ pub struct AssignedTask {
     /// Whether the managers know that the task is unhealthy: it gets no new connections, and may be stopped.
     pub unhealthy: bool,
     pub addresses: Vec<(NetworkId, Ipv4Addr)>,
-    /// The named generic resources of its node that the task was given.
+    /// The named generic resources that were allocated to the task on its node.
     pub claims: Claims,
     /// The credentials with which the task's image is pulled.
     pub credential: Option<PayloadId>,
@@ -146,8 +146,8 @@ impl AssignedTask {
             && self.storage == TaskStorage::of(state, task)
     }
 
-    /// The environment variables that tell a container its generic resources: the kind in capitals, with the
-    /// names of the resources or, if they have none, their number. The variables are named as in Docker.
+    /// The environment variables that describe a container's generic resources, named as in Docker. The value lists the
+    /// resource names, or is the count if the resources are unnamed.
     pub fn generic_env(&self) -> Vec<(String, String)> {
         let entry = |(kind, count): (&String, &u64)| {
             let value = match self.claims.get(kind) {
@@ -262,7 +262,7 @@ impl Assignment {
         difference
     }
 
-    /// Applies a difference that was made from this assignment.
+    /// Applies a difference that was computed against this assignment.
     pub fn follow(&mut self, difference: Difference) {
         for id in difference.removed_tasks {
             self.tasks.remove(&id);

@@ -1,6 +1,6 @@
 //! Gregorian calendar conversions, for formatting and parsing timestamps.
 
-/// The days from 1970-01-01 to a date that is not earlier.
+/// The number of days from 1970-01-01 to the given date, which must not be earlier.
 pub fn days(year: u64, month: u64, day: u64) -> u64 {
     // Years are counted from March, so that a leap day is the last of its year.
     let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };

@@ -15,9 +15,9 @@ use std::time::Duration;
 pub const CONDITIONS_MAX: usize = 32;
 /// Maximum number of recorded routes of a node. The widest ones are kept.
 pub const ROUTES_MAX: usize = 256;
-/// Maximum length of each text of a condition, in characters.
+/// Maximum length of each text field of a condition, in characters.
 const TEXT_CHARS_MAX: usize = 600;
-/// How long a node has to be ready before it is a problem that others cannot reach it.
+/// How long a node must have been ready before failures to reach it are reported.
 pub const PEER_GRACE: Duration = Duration::from_secs(10);
 
 impl NodeCondition {
@@ -31,7 +31,7 @@ impl NodeCondition {
         Kind::of(&self.kind).unwrap_or(Kind::Host)
     }
 
-    /// Whether both describe the same problem, whenever it was recorded.
+    /// Whether both describe the same problem, regardless of when they were recorded.
     pub fn is_same(&self, other: &Self) -> bool {
         (&self.kind, &self.message, self.peer) == (&other.kind, &other.message, other.peer)
     }
@@ -78,14 +78,14 @@ pub fn note(
     is_changed.then_some(Change::NoteHost { node, routes, conditions })
 }
 
-/// Whether it is a problem that other nodes cannot reach this one. A lost node is a problem of its own, which every
-/// other node would only repeat.
+/// Whether failures to reach `peer` should be reported. A lost node is already reported as a separate problem, which
+/// every other node would only repeat.
 pub fn is_settled(state: &State, peer: NodeId, now: Timestamp) -> bool {
     let peer = state.node(peer).filter(|peer| peer.status == NodeStatus::Ready);
     peer.is_some_and(|peer| peer.status_since.after(PEER_GRACE) <= now)
 }
 
-/// The recorded conditions of a node that still apply. Those of an absent node may be out of date.
+/// The recorded conditions of a node that still apply. Those of a node that is not ready may be stale.
 pub fn current<'a>(state: &'a State, node: &'a Node) -> impl Iterator<Item = &'a NodeCondition> {
     let is_ready = move |id| state.node(id).is_some_and(|node| node.status == NodeStatus::Ready);
     node.conditions.iter().filter(move |condition| is_ready(node.id) && condition.peer.is_none_or(is_ready))

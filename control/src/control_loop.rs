@@ -143,8 +143,8 @@ impl ControlLoop {
     }
 }
 
-/// Sets the cluster's time back if it came from a clock that was ahead. `now` is only before the cluster's time if the
-/// leader's clock is known to be right.
+/// Sets the cluster time back if it came from a clock that was ahead. `now` precedes the cluster time only if the
+/// leader's clock is known to be correct.
 fn correct_clock(builder: &mut PlanBuilder) {
     let state = builder.state();
     if state.clock().is_ahead_of(builder.now) && state.level() >= level::CLOCK {
@@ -165,11 +165,11 @@ fn raise_level(builder: &mut PlanBuilder) {
     }
 }
 
-/// Gives waiting tasks addresses and nodes, as far as available.
+/// Allocates addresses to pending tasks and schedules them, where possible.
 pub(crate) fn place(builder: &mut PlanBuilder) {
     loop {
         allocator::allocate(builder);
-        // A pending task may be the reason to give up a volume's home, or to move it.
+        // A pending task may require releasing a volume from its home node, or moving the volume.
         while builder.state().unplaced().next().is_some() && settle_volumes(builder) {
             allocator::allocate(builder);
         }
@@ -193,7 +193,7 @@ fn settle_volumes(builder: &mut PlanBuilder) -> bool {
     builder.len() != before
 }
 
-/// The decisions to wait that the next pass would make.
+/// The waits that the next reconcile pass would record.
 pub(crate) fn holds(state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Vec<Hold> {
     let mut builder = PlanBuilder::new(state, now);
     ControlLoop::default().build_plan(&mut builder, heartbeats);

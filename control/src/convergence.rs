@@ -76,7 +76,7 @@ pub fn wanted(state: &State, service: &Service) -> u32 {
     orchestrator::wanted(state, service)
 }
 
-/// The number of tasks that should be running in the cluster, without those that have done their work.
+/// The number of tasks that should be running in the cluster, excluding one-shot tasks that have completed.
 pub fn all_wanted(state: &State) -> u32 {
     let is_one_shot = |service: &&Arc<Service>| service.may_complete();
     let done = state.services().filter(is_one_shot).filter_map(|it| Some(progress(state, it.id)?.completed));
@@ -99,10 +99,10 @@ pub fn completed(state: &State, service: &Service) -> u32 {
     if service.spec.mode.is_job() { orchestrator::completed(state, service) } else { 0 }
 }
 
-/// The numbers of a service's tasks, for lists.
+/// A service's task counts, for listings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TaskCounts {
-    /// The tasks that run, without those on lost nodes.
+    /// Running tasks, excluding those on lost nodes.
     pub running: u32,
     /// The tasks that the service should have now.
     pub desired: u32,
@@ -243,15 +243,15 @@ pub fn is_removed(state: &State, service: ServiceId) -> bool {
     state.service(service).is_none() && left.next().is_none()
 }
 
-/// A message if a service that was never updated is past the progress deadline of its updates. Updates check
-/// that deadline themselves.
+/// Returns a message if a service that was never updated has exceeded the progress deadline in its update config.
+/// Updates check that deadline themselves.
 pub fn overdue(state: &State, service: ServiceId, now: Timestamp) -> Option<String> {
     let service = state.service(service)?;
     let deadline = seconds(service.spec.update.progress_deadline);
     due(state, service).filter(|due| *due <= now).map(|_| format!("no task came to run within {deadline}"))
 }
 
-/// When a service that was never updated is overdue, unless another task starts before.
+/// When a service that was never updated exceeds its progress deadline, unless another task starts first.
 pub(crate) fn due(state: &State, service: &Service) -> Option<Timestamp> {
     let deadline = service.spec.update.progress_deadline;
     if service.update_status.is_some() || service.held || service.spec.mode.is_job() || deadline.is_zero() {

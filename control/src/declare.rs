@@ -23,10 +23,10 @@
 //!
 //! | annotation | on a type | on a field or a variant |
 //! |---|---|---|
-//! | `level 5` | the level from which daemons know the type. `, and f` adds a function for values that came later | its own level, if it is not the type's. `0` for a variant that an absent field means, and for a field that older daemons may drop |
+//! | `level 5` | the feature level that introduced the type. `, and f` adds a function for values that were introduced later | its own level, if it differs from the type's. `0` for the variant that an absent field decodes to, and for a field that older daemons may drop |
 //! | `max 1000` | | the greatest valid number |
-//! | `wire …` | its message, if the conversion is not written by hand. `, or default` if an absent message means the default; `, unless default` if that is not sent either; `, kind: module::Kind` for a `oneof` | its fields in the message, if they have other names |
-//! | `json …` | its name in errors of templates. Each field then needs this note | `"Key"`, left out when empty, or `always "Key"`; `by f` makes the value of the field, `from f` of the whole object. `flat` for the keys of the field's own type, `elsewhere` for none |
+//! | `wire …` | its protobuf message, unless the conversion is handwritten. `, or default` if an absent message means the default; `, unless default` if the default is also omitted when encoding; `, kind: module::Kind` for a `oneof` | its fields in the message, if they have other names |
+//! | `json …` | its name in template errors. Each field then needs this annotation | `"Key"`, omitted when empty, or `always "Key"`; `by f` computes the value from the field, `from f` from the whole object. `flat` inlines the keys of the field's type, `elsewhere` emits no key |
 //!
 //! Other crates get a declaration from a macro with the type's name: `Bounds!(m)` calls their macro `m` with
 //!

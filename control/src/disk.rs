@@ -1,8 +1,8 @@
-//! When a node's disk is so full that unused images are removed, and when the node stops receiving tasks.
+//! Disk usage thresholds for image garbage collection and for disk pressure, under which a node receives no new tasks.
 
 /// Percentage points by which usage has to fall below a threshold before its effect ends.
 const HYSTERESIS: u64 = 2;
-/// Percentage points below its threshold down to which images are removed.
+/// Percentage points below its threshold at which image garbage collection stops.
 const GC_MARGIN: u64 = 5;
 const GC_DEFAULT: u8 = 85;
 const PRESSURE_DEFAULT: u8 = 95;
@@ -81,7 +81,7 @@ impl Thresholds {
         self.image_gc != Some(100)
     }
 
-    /// Whether an image should be removed. Once `is_collecting`, removal continues to some way below the threshold.
+    /// Whether an image should be removed. Once `is_collecting`, removal continues to `GC_MARGIN` below the threshold.
     pub fn needs_gc(self, usage: DiskUsage, is_collecting: bool) -> bool {
         let threshold = u64::from(self.image_gc.unwrap_or(GC_DEFAULT));
         let margin = if is_collecting { GC_MARGIN } else { 0 };

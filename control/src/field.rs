@@ -59,7 +59,7 @@ impl Field for Timestamp {
     }
 }
 
-/// The level of a collection, which is set if it has an element, whatever its value.
+/// The feature level of a collection. It counts as set if it has any element, even a default one.
 fn of_all<'a, T: Field + 'a>(elements: impl IntoIterator<Item = &'a T>) -> u32 {
     elements.into_iter().map(|element| element.needs().max(BASE_LEVEL)).max().unwrap_or(0)
 }
@@ -126,7 +126,7 @@ impl<T: Field + Clone + PartialEq> Field for Arc<T> {
         T::needs(self)
     }
 
-    /// A value that stays the same stays shared.
+    /// Keeps sharing the `Arc` if the value does not change.
     fn times(&mut self, visit: &dyn Fn(&mut Timestamp)) {
         let mut changed = T::clone(self);
         changed.times(visit);

@@ -34,7 +34,7 @@ pub(crate) fn step(builder: &mut PlanBuilder) {
     changes.into_iter().for_each(|change| builder.propose(change));
 }
 
-/// The parts of a state in which all gateway addresses were correct. They stay correct while these are unchanged.
+/// A snapshot of the state in which all gateway addresses were correct. They stay correct while it is unchanged.
 #[derive(Default)]
 struct Settled {
     cluster: Option<Arc<Cluster>>,
@@ -62,12 +62,12 @@ impl Settled {
     }
 }
 
-/// The next changes, and whether nothing else is left that depends on tasks.
+/// Returns the next changes, and whether the result is final, that is, independent of future task changes.
 fn changes(state: &State) -> (Vec<Change>, bool) {
     let routed: BTreeSet<NetworkId> = state
         .services()
         .filter(|service| is_routed(state, service))
-        // Clients from outside reach a task by its first network.
+        // External clients reach a task through its first network.
         .filter_map(|service| service.spec.task.networks.first().copied())
         .collect();
     let allocated: BTreeSet<NetworkId> = state.gateways().map(|(_, network, _)| network).collect();
@@ -98,7 +98,7 @@ fn changes(state: &State) -> (Vec<Change>, bool) {
     (changes, is_complete)
 }
 
-/// Whether a network that no routed service joins any more still has tasks of one, with connections of gateways.
+/// Whether a network that routed services have left still has their tasks, to which gateways may be connected.
 fn has_routed_tasks(state: &State, network: NetworkId) -> bool {
     state.owners_in(network).any(|(address, owner)| {
         let Owner::Task(task) = owner else { return false };
@@ -109,14 +109,14 @@ fn has_routed_tasks(state: &State, network: NetworkId) -> bool {
     })
 }
 
-/// At most `count` free addresses that services and tasks can spare. Those are allocated from the other end.
+/// At most `count` spare addresses, taken from the top of the subnet. Services and tasks start at the bottom.
 fn spare(state: &State, network: &Network, count: usize) -> Vec<Ipv4Addr> {
     if count == 0 {
         return Vec::new();
     }
     // The first address is the network address, and the last is the broadcast address.
     let hosts = network.subnet.size().saturating_sub(2);
-    // The containers' gateway has an address, too.
+    // The containers' default gateway also uses an address.
     let used = state.owners_in(network.id).count() as u64 + 1;
     let capacity = usize::try_from((hosts / 2).saturating_sub(used)).unwrap_or(usize::MAX);
     let is_free =

@@ -11,9 +11,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Maximum amount of work, counted in nodes, tasks and scores that are examined: enough for all nodes of a
-/// cluster with some hundreds. In a larger one only the fullest nodes are checked, whose loss is the hardest
-/// to absorb.
+/// The work budget, measured in nodes, tasks and scores examined. It covers every node in a cluster of a few hundred.
+/// In larger clusters, only the fullest nodes are checked, since their loss is the hardest to absorb.
 const WORK_MAX: usize = 4_000_000;
 
 /// The result of the check.

@@ -11,7 +11,7 @@ pub struct Monitor {
     check: HealthCheck,
     started_at: Timestamp,
     status: Status,
-    /// Consecutive failures that count.
+    /// Consecutive failures, excluding those ignored during the start period.
     failures: u32,
     next_at: Timestamp,
 }
@@ -19,11 +19,11 @@ pub struct Monitor {
 /// The result of a health check so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// The check has never succeeded, and has not failed often enough.
+    /// The check has never succeeded, and has not reached the failure threshold.
     Starting,
-    /// The check has succeeded, and has not failed often enough since.
+    /// The check has succeeded, and has not reached the failure threshold since.
     Healthy,
-    /// The check has failed too often. This is final, unless the check [recovers](HealthCheck::recovers).
+    /// The check has reached the failure threshold. This is final, unless it [recovers](HealthCheck::recovers).
     Unhealthy,
 }
 

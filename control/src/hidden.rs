@@ -5,13 +5,13 @@ use crate::model::{EnvVar, Mount, ServiceSpec};
 use crate::rejection::Rejection;
 use std::sync::Arc;
 
-/// The text in place of a hidden value.
+/// The placeholder for a redacted value.
 pub const HIDDEN: &str = "***";
-/// Parts of the names of variables that hold secrets.
+/// Substrings of variable names that indicate a secret.
 const SECRETS: [&str; 8] = ["AUTH", "CREDENTIAL", "KEY", "PASS", "PRIVATE", "PWD", "SECRET", "TOKEN"];
-/// Abbreviations that mean a secret only as a whole word of a name.
+/// Abbreviations that indicate a secret only as a whole word in a name.
 const SECRET_WORDS: [&str; 7] = ["PAT", "PEPPER", "PSK", "PSW", "PW", "SALT", "SIG"];
-/// Parts of the names of variables that hold addresses, of which some have a password.
+/// Substrings of variable names that indicate a URL, which may contain a password.
 const ADDRESSES: [&str; 3] = ["DSN", "URI", "URL"];
 
 /// Whether a variable looks like a secret, by its name or by its value.
@@ -42,7 +42,7 @@ fn has_secret_setting(text: &str) -> bool {
         let (name, after) = rest.split_at(end);
         if !name.is_empty() {
             let next = after.trim_start_matches(['"', '\'', ' ']);
-            // A colon right after a name is that of `host:port`.
+            // A colon directly after a name is the separator in `host:port`.
             let is_assigned = next.starts_with('=')
                 || next.starts_with(": ")
                 || next.starts_with(':') && next.len() < after.len()

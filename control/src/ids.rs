@@ -8,7 +8,7 @@ use std::str::FromStr;
 /// Characters in a printed id: 36^13 is the first power of 36 above 2^64.
 pub const ID_LEN: usize = 13;
 
-/// The error for a text that is not an id.
+/// The error for a string that is not a valid ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("an id must be {ID_LEN} characters of 0-9 and a-z")]
 pub struct NotAnId;
@@ -20,7 +20,7 @@ macro_rules! ids {
         pub struct $name(pub u64);
 
         impl $name {
-            /// The id of the object that is the `number`th of a cluster with this seed.
+            /// The ID of the `number`th object in a cluster with this seed.
             pub fn mint(seed: u64, number: u64) -> Self {
                 Self(mix(number ^ seed))
             }
@@ -81,7 +81,7 @@ impl fmt::Display for RaftId {
     }
 }
 
-/// A bijection on 64 bits that spreads similar inputs far apart (the finalizer of SplitMix64).
+/// A bijection on 64 bits that spreads similar inputs far apart (the finalizer of `SplitMix64`).
 fn mix(mut x: u64) -> u64 {
     x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -58,7 +58,7 @@ pub struct LocalImage {
     pub image: Pinned,
     /// Whether the command was run on this manager.
     pub typed: bool,
-    /// Whether a user gave it this name there (by pull, build or tag), rather than a service that runs it.
+    /// Whether a user tagged it there (by pull, build or tag), as opposed to it being pulled for a service.
     pub by_hand: bool,
 }
 
@@ -170,9 +170,9 @@ pub fn retained(state: &State) -> Vec<RetainedImage> {
     images
 }
 
-/// The images that a node may not remove to free disk space, by name and digest: those that services use, and those
-/// that a rollback of a service or a stack would use. Workers leave the images of revisions before the previous one to
-/// the managers, which [retain](retained) them.
+/// The images, by name and digest, that a node must not garbage-collect: those that services use, and those that a
+/// service or stack rollback would use. Images of revisions older than the previous one are [retained] only by
+/// managers.
 pub fn needed(state: &State, is_manager: bool) -> BTreeSet<(&str, Option<&str>)> {
     fn images(spec: &ServiceSpec) -> impl Iterator<Item = (&str, Option<&str>)> {
         spec.task.containers.iter().map(|it| (it.image.as_str(), it.image_digest.as_deref()))
@@ -204,8 +204,7 @@ mod tests {
         Pinned { digest: format!("sha256:{}", String::from(letter).repeat(64)), platforms: Vec::new() }
     }
 
-    /// Parses `n1=a`; `n2=b!` if the command was typed there, `n3=c~` if only a service gave the image its
-    /// name.
+    /// Parses `n1=a`; `n2=b!` if the command was run there, `n3=c~` if the image was only pulled for a service.
     fn held(text: &str) -> LocalImage {
         let (manager, what) = text.split_once('=').expect("a manager and its image");
         LocalImage {
@@ -217,7 +216,7 @@ mod tests {
     }
 
     fn case(response: Answer, managers: &[&str], said: &Expect) {
-        // The order of the answers must not matter.
+        // The order of the responses must not matter.
         for turn in 0..managers.len().max(1) {
             let mut local_images: Vec<LocalImage> = managers.iter().map(|text| held(text)).collect();
             local_images.rotate_left(turn);

@@ -9,15 +9,14 @@
 //! | level | adds |
 //! |---|---|
 //! | 1 | everything that is not named below |
-//! | 2 | responses to requests are stored |
-//! | 3 | health events, rebalancing, [profiles](crate::model::Profile) of containers, [bounds](crate::model::Bounds) of tasks, limits changed while a task runs |
+//! | 2 | stored responses, for idempotent requests |
+//! | 3 | health events, rebalancing, [container options](crate::model::Profile), [task limits](crate::model::Bounds), in-place updates of limits |
 //! | 4 | isolated networks, allow lists, services without a virtual IP, client affinity, the PROXY protocol |
 //! | 5 | [rotation](crate::authority) of the root certificate, aliases, more limits and [volumes](crate::model::VolumeSpec) |
 //! | 6, 7 | see `docs/upgrades.md` |
 //!
-//! Workers need not understand the log, but an older one would silently leave out options of a container that
-//! it does not know. So a task with such options is only placed on nodes that report the level for it
-//! ([`of_task`]).
+//! Workers need not understand the log, but an older worker would silently ignore container options that it does not
+//! support. So a task with such options is only placed on nodes that report the required level ([`of_task`]).
 //!
 //! Every addition to the log has a level above that of the last release. It is part of the declaration of the field
 //! or the change (`declare.rs`), and a test rejects an addition without it. The constants here are for decisions
@@ -41,7 +40,7 @@ pub const REBALANCE: u32 = 3;
 pub const PROFILES: u32 = 3;
 
 /// The level from which networks can be isolated and services can have allow lists, which older nodes do not
-/// enforce. From it on, services can also be reached without a shared virtual IP.
+/// enforce. It also allows services without a shared virtual IP.
 pub const POLICY: u32 = 4;
 /// The level from which the root certificate can be rotated: managers can store a rotation, and nodes follow
 /// it.
@@ -60,14 +59,14 @@ pub const CONTENTS: u32 = 6;
 pub const SHORTER_STOP: u32 = 6;
 /// The level from which a new service may wait for its dependencies.
 pub const DEPENDENCIES: u32 = 6;
-/// The level from which containers may have a socket of their own for Docker's API.
+/// The level from which containers can have their own Docker API socket.
 pub const API_SOCKETS: u32 = 6;
 /// The level from which services may have HTTP routes, and gateways may have overlay addresses.
 pub const HTTP_ROUTES: u32 = 6;
 /// The level from which the cluster obtains ACME certificates for the hosts of routes.
 pub const CERTIFICATES: u32 = 6;
-/// The level from which services keep the [spelling](crate::model::Spelling) of Docker's clients, roles apply to the
-/// node's own socket, and logs can have attributes.
+/// The level from which specs preserve the [original form](crate::model::Spelling) that Docker clients sent, roles
+/// apply to the node's own socket, and logs can have attributes.
 pub const DOCKER_CLIENTS: u32 = 7;
 /// The level from which the cluster's time can be set back.
 pub const CLOCK: u32 = 6;
@@ -78,7 +77,7 @@ pub const SHUTDOWN: u32 = 7;
 pub const CONDITIONS: u32 = 7;
 /// The level from which the address pools can be changed, and the default network replaced.
 pub const ADDRESS_POOLS: u32 = 7;
-/// The level from which [volumes](crate::volumes) are objects with a home and a generation.
+/// The level from which [volumes](crate::volumes) are objects with a home node and a generation.
 pub const VOLUME_OBJECTS: u32 = 7;
 /// The level from which [rollouts](crate::rollout) have an identity and an outcome, and updates wait for dependencies.
 pub const ROLLOUTS: u32 = 7;

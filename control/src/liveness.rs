@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// Interval of a node's heartbeats.
 pub const HEARTBEAT: Duration = Duration::from_millis(250);
-/// Time without a heartbeat after which a node gets no new connections.
+/// Time without a heartbeat after which a node is suspect and gets no new connections.
 pub const SUSPECT_AFTER: Duration = Duration::from_millis(1_000);
 /// Time without a heartbeat after which a node is down. With the start of a replacement, failover takes three seconds.
 pub const DOWN_AFTER: Duration = Duration::from_millis(2_500);
@@ -23,8 +23,8 @@ pub const DOWN_AFTER: Duration = Duration::from_millis(2_500);
 pub const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long rescheduling is paused after many nodes have stopped responding at once.
 pub const RESCHEDULING_PAUSE: Duration = Duration::from_secs(30);
-/// Time for which a node that has just come back still counts as missing. Nodes return one after the other;
-/// otherwise the remaining ones would be replaced as soon as enough were back.
+/// How long a node that has just reconnected still counts as missing. Nodes return one by one; without this window,
+/// the tasks of the remaining nodes would be rescheduled as soon as enough nodes were back.
 pub const RECOVERY_WINDOW: Duration = Duration::from_secs(5);
 /// Rescheduling is paused if more than this percentage of the nodes is missing.
 pub const RESCHEDULING_PAUSE_PERCENT: usize = 55;
@@ -60,7 +60,7 @@ pub struct Heartbeats {
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct LastHeartbeat {
     at: Timestamp,
-    /// The longest recent pause between two heartbeats; decays.
+    /// The longest recent gap between two heartbeats; decays over time.
     gap: Duration,
 }
 
@@ -99,7 +99,7 @@ impl Heartbeats {
     pub fn beat(&mut self, node: NodeId, at: Timestamp) {
         let beat = self.nodes.entry(node).or_insert(LastHeartbeat { at, gap: HEARTBEAT });
         let pause = at.since(beat.at.max(self.since));
-        // Such a long pause was an outage and does not show how regular the node is.
+        // A gap this long was an outage, and does not reflect the node's normal jitter.
         if pause < DOWN_AFTER {
             beat.gap = pause.max(beat.gap.mul_f32(0.9)).max(HEARTBEAT);
         }
@@ -173,7 +173,7 @@ pub struct ReschedulingPause {
     pub silent: usize,
     /// Number of all nodes.
     pub nodes: usize,
-    /// If enough nodes have come back: how long the remaining ones have to do so, too.
+    /// If enough nodes have reconnected, the deadline for the remaining ones to do so.
     pub until: Option<Timestamp>,
 }
 

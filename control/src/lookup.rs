@@ -91,7 +91,7 @@ pub struct TaskSelection {
 }
 
 impl TaskSelection {
-    /// The tasks with these names, of these services, on these nodes. An empty list excludes none.
+    /// Selects tasks by service, node and task name. An empty list matches everything.
     pub fn find(
         state: &State,
         services: &[String],
@@ -108,7 +108,7 @@ impl TaskSelection {
         })
     }
 
-    /// The tasks themselves, by id.
+    /// The selected tasks, sorted by ID.
     pub fn of<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Arc<Task>> {
         // The tasks of a single service are found without scanning all others.
         let only = self.services.first().filter(|_| self.services.len() == 1);

@@ -9,8 +9,8 @@ use std::time::Duration;
 const SPEEDUP_DIVISOR: u64 = 64;
 /// Cluster time runs slower by 1/N while the wall clock is behind. That only makes delays longer.
 const SLOWDOWN_DIVISOR: u64 = 8;
-/// A clock that jumps forward by more than this was never set before, as on machines that start in 1970. Ten
-/// years, in milliseconds.
+/// A clock that jumps forward by more than this was previously unset, as on machines that boot at 1970. Ten years, in
+/// milliseconds.
 const UNSET_CLOCK_JUMP_MS: u64 = 10 * 365 * 24 * 3600 * 1000;
 
 /// The cluster time in microseconds, given the `wall` clock and the latest cluster time `seen`. `last` is the previous

@@ -4,7 +4,7 @@ use crate::plan::PlanBuilder;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 
-/// The last state in which nothing could be dropped, and until when that holds.
+/// The last state in which there was nothing to collect, and the time until which that remains true.
 #[derive(Default)]
 struct Seen(Option<(State, Option<Timestamp>)>);
 

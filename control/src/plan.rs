@@ -103,7 +103,7 @@ impl PlanBuilder {
         self.plan
     }
 
-    /// Creates a task in a slot. It may start at once if its time has come and the slot is not `occupied`.
+    /// Creates a task in a slot. It starts immediately if its start time has passed and the slot is not `occupied`.
     pub(crate) fn create_task(&mut self, service: ServiceId, slot: Slot, start: Start, occupied: &Occupied) {
         let number = self.state().next_number();
         let id = TaskId::mint(self.state().id_seed(), number);
@@ -140,10 +140,11 @@ impl PlanBuilder {
 pub(crate) enum Reach {
     /// All nodes that are ready.
     All,
-    /// These nodes only if no other can take a task: their status is ready, but they have not sent a
-    /// heartbeat to this leader yet. One of them may be the former leader's node, which is lost.
+    /// Use these nodes only as a last resort: their status is ready, but they have not sent a heartbeat to this leader
+    /// yet. One of them may be the failed former leader.
     Without(BTreeSet<NodeId>),
-    /// No node until this time, or until more nodes have sent heartbeats: the first ones would get all tasks.
+    /// Schedule nothing until this time, or until more nodes have sent heartbeats; otherwise the first nodes to
+    /// reconnect would get all tasks.
     Wait(Timestamp),
 }
 
@@ -172,7 +173,7 @@ impl fmt::Debug for Caches {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Hold {
     pub(crate) subject: HoldSubject,
-    /// When the decision is made again at the latest.
+    /// The latest time at which the decision is reevaluated.
     pub(crate) until: Option<Timestamp>,
     pub(crate) why: HoldReason,
 }
@@ -196,7 +197,7 @@ pub(crate) enum HoldReason {
     MonitorPeriod,
     /// The time that a new task must run before the old one stops.
     HealthyTime,
-    /// Other slots that come first.
+    /// Other slots must be replaced first.
     Turn,
     /// The deadline at which an update fails if no task has started.
     Deadline,
@@ -248,7 +249,7 @@ impl State {
 pub(crate) type Occupied = BTreeSet<Slot>;
 
 impl Task {
-    /// Whether the task was told to run. A task that is only being prepared may exist beside another.
+    /// Whether the task was told to run. A task that is only being prepared may coexist with another.
     pub(crate) fn has_begun(&self) -> bool {
         self.desired != Desired::Ready
     }

@@ -50,7 +50,7 @@ pub struct Reachability {
     /// The networks that both services have joined, in the order in which the client resolves names: the name
     /// of the other service resolves to its address on the first of them.
     pub networks: Vec<(NetworkId, Verdict)>,
-    /// The ports on the nodes under which all clients can reach the other service.
+    /// The published node ports at which any client can reach the other service.
     pub published: Vec<(u16, PortMode)>,
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// Time after which the tasks of a down node are marked orphaned, and their addresses are released.
 pub const ORPHAN_AFTER: Duration = Duration::from_secs(24 * 3600);
-/// Maximum number of ended tasks that are kept for a restart policy to count.
+/// Maximum number of terminated tasks that are retained so that a restart policy can count attempts.
 const WINDOW_HISTORY_MAX: u32 = 100;
 
 /// Moves tasks on which no node will report to a terminal state.
@@ -52,7 +52,7 @@ pub(crate) fn remove_abandoned_networks(builder: &mut PlanBuilder) {
     unused.into_iter().for_each(|network| builder.propose(Change::RemoveNetwork { network }));
 }
 
-/// Deletes ended tasks of a service that are to be removed, or exceed the history limit.
+/// Deletes a service's terminated tasks that are marked for removal or exceed the history limit.
 pub(crate) fn forget(builder: &mut PlanBuilder, id: ServiceId) {
     let mut unwanted = builder.leaving(id);
     unwanted.retain(|task| !task.is_live());
@@ -86,8 +86,8 @@ pub(crate) fn forget(builder: &mut PlanBuilder, id: ServiceId) {
     }
 }
 
-/// Number of ended tasks to keep for a slot: the cluster's setting, or what its restart policy must count if
-/// that is more.
+/// The number of terminated tasks to retain per slot: the cluster's history limit, or more if the restart policy needs
+/// them to count attempts.
 fn history(policy: &RestartPolicy, limit: u32) -> usize {
     let counted = match policy.max_attempts {
         Some(max) if !policy.window.is_zero() => max.saturating_add(1).min(WINDOW_HISTORY_MAX),

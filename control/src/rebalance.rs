@@ -1,7 +1,7 @@
-//! Rebalancing: moves tasks to the nodes on which the scheduler would place them now. It begins on a user's
-//! request or, if the cluster's settings say so, after a node has come back. A service is moved in steps
-//! within its update settings, and each step is decided once the one before is complete. The service is
-//! balanced when no task would be strictly better placed on another node.
+//! Rebalancing: moves tasks to the nodes on which the scheduler would place them now. It starts on a user's request
+//! or, if enabled in the cluster settings, after a node has returned. A service is moved in steps according to its
+//! update config, and each step is planned once the previous one is complete. The service is balanced when no task
+//! would be strictly better placed on another node.
 
 use crate::ids::{ServiceId, TaskId};
 use crate::level;
@@ -23,8 +23,8 @@ pub const NODE_RETURN_DELAY: Duration = Duration::from_secs(60);
 /// Maximum number of moves for each task, on average.
 const MOVES_PER_TASK_MAX: u32 = 4;
 
-/// Decides on a user's request to rebalance services; without names, all that can be. Nothing is changed if
-/// no task would be better placed on another node.
+/// Admits a request to rebalance the named services, or all eligible ones if `names` is empty. Changes nothing if no
+/// task would be better placed on another node.
 pub(crate) fn admit(
     state: &State,
     names: &[String],
@@ -254,8 +254,7 @@ fn is_quiet(builder: &mut PlanBuilder, service: &Service, rebalance: &Rebalance)
     }
 }
 
-/// If the cluster's settings say so, begins to rebalance services that would benefit from a node that has
-/// come back.
+/// If enabled in the cluster settings, starts rebalancing the services that would benefit from a returned node.
 fn on_return(builder: &mut PlanBuilder) {
     let Some(cluster) = builder.state().cluster().cloned() else { return };
     let Some(since) = cluster.settings.rebalance_since else { return };

@@ -119,9 +119,8 @@ pub fn progress(state: &State) -> Option<Progress> {
     })
 }
 
-/// The change that records a node's report about its certificates: the digests of the roots that it `trusts`,
-/// and of the root that issued its certificate. `None` if the state already says so, or no rotation is in
-/// progress.
+/// The change that records a node's certificate report: the digests of the roots that it `trusts`, and of its
+/// certificate's `issuer`. `None` if this is already recorded, or no rotation is in progress.
 pub fn note(state: &State, node: NodeId, trusts: &[String], issuer: &str) -> Option<Change> {
     let rotation = state.cluster()?.rotation.as_deref()?;
     state.node(node)?;

@@ -1,4 +1,4 @@
-//! The tasks whose metrics Prometheus reads, and the address of each.
+//! Prometheus scrape targets: which tasks are scraped, and at which address.
 //!
 //! A service opts in with labels. Each of its running tasks is one target, even if the task is on several networks:
 //! the address is one that the client can reach.
@@ -8,11 +8,11 @@ use crate::model::{Desired, Network, Node, Observed, PortMode, Protocol, Publish
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-/// The label of a service with the port of its tasks' metrics.
+/// The service label that sets the metrics port of its tasks.
 pub const PORT_LABEL: &str = "prometheus.port";
-/// The label with the path of the metrics, if it is not `/metrics`.
+/// The label that sets the metrics path, if it is not `/metrics`.
 pub const PATH_LABEL: &str = "prometheus.path";
-/// The label with the name of the network on which the metrics are read.
+/// The label that names the network on which tasks are scraped.
 pub const NETWORK_LABEL: &str = "prometheus.network";
 
 /// A task's scrape target.

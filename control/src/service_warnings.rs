@@ -1,4 +1,4 @@
-//! The warnings that users get when they create or change a service, with whichever client.
+//! The warnings that users get when they create or update a service, regardless of the client.
 
 use crate::ids::ServiceId;
 use crate::model::Node;

@@ -11,14 +11,14 @@ use crate::model::{Node, Observed, Task};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The longest time that an evicted task keeps running until the leader asks for its stop.
+/// How long an evicted task keeps running while it waits for the leader's stop request.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
 /// The grace period of a task whose spec the node does not know.
 pub const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 /// The error of a task that its node has stopped without a request from the leader.
 pub const INTERRUPTED: &str = "stopped because its node shut down";
 
-/// The settings with which a node stops its tasks in order, also without a leader or a daemon.
+/// The settings that let a node stop its tasks in dependency order, even without a leader or a daemon.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StopPlan(pub BTreeMap<TaskId, StopSettings>);
 

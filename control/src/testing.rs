@@ -48,7 +48,7 @@ impl Testbed {
         Ok(answer)
     }
 
-    /// The result of a request, in words.
+    /// The result of a request, as a string.
     pub(crate) fn words(&mut self, request: &Request) -> String {
         match self.ask(request) {
             Ok(_) => "done".into(),
@@ -76,7 +76,7 @@ impl Testbed {
         node
     }
 
-    /// Gives all nodes the latest level, and lets the cluster notice.
+    /// Upgrades all nodes to the latest feature level, and lets the cluster raise its own.
     pub(crate) fn upgrade(&mut self) {
         let nodes: Vec<NodeId> = self.state.nodes().map(|node| node.id).collect();
         for node in nodes {
@@ -100,7 +100,7 @@ impl Testbed {
         }
     }
 
-    /// Adds bytes for a content.
+    /// Adds a payload for a secret or config.
     pub(crate) fn payload(&mut self, bytes: &[u8]) -> PayloadId {
         match self.ask(&Request::AddPayload(Opaque(bytes.into()))) {
             Ok(Answer::Payload(id)) => id,
@@ -135,7 +135,7 @@ impl Testbed {
         plan
     }
 
-    /// A turn of the control loop, after which all placed tasks run.
+    /// Runs one reconcile pass, after which all placed tasks are running.
     pub(crate) fn settle(&mut self) {
         self.tick();
         self.all_run();

@@ -35,8 +35,8 @@ struct CheckedService {
 }
 
 impl UnchangedServices {
-    /// Forgets services that may need changes at `now`: their time has come, or a node or the settings have
-    /// changed. Removed services are forgotten as well.
+    /// Invalidates services that may need changes at `now`: their wake-up time has passed, or a node or the settings
+    /// have changed. Also evicts removed services.
     pub(crate) fn invalidate(&mut self, state: &State, now: Timestamp) {
         let same_cluster = same(self.cluster.as_ref(), state.cluster());
         if !same_cluster || now < self.now || !self.volumes.ptr_eq(state.volume_map()) {

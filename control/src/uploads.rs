@@ -30,7 +30,7 @@ pub fn is_assigned(state: &State, node: NodeId, digest: &str) -> bool {
     live.any(|task| of_spec(&task.spec).any(|(_, upload)| upload.digest == digest))
 }
 
-/// The upload that a volume follows: the one that was deployed last, among those that services have.
+/// The current upload for a volume: the most recently deployed one among those that services mount.
 pub(crate) fn newest<'a>(state: &'a State, volume: &str) -> Option<&'a Upload> {
     current(state)
         .filter(|(name, _)| *name == volume)
@@ -38,7 +38,7 @@ pub(crate) fn newest<'a>(state: &'a State, volume: &str) -> Option<&'a Upload> {
         .max_by_key(|upload| upload.sequence)
 }
 
-/// The volumes for which a task has another upload than the newest. The task must not undo that one's merge.
+/// The volumes for which a task's upload is not the newest. The task must not undo the merge of the newest upload.
 pub(crate) fn superseded(state: &State, task: &Task) -> BTreeSet<String> {
     let is_superseded = |(volume, own): &(&str, &Upload)| {
         !volume.is_empty() && newest(state, volume).is_some_and(|newest| newest.digest != own.digest)

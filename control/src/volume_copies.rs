@@ -1,4 +1,4 @@
-//! A node's instructions about volumes, and the steps that it takes with its copies as a result.
+//! The volume state that is assigned to a node, and the steps that reconcile the node's copies with it.
 //!
 //! A node mounts a copy only if it has the generation that the managers specify. It never deletes a conflicting copy,
 //! but sets it aside.
@@ -6,7 +6,7 @@
 use crate::ids::{NodeId, PayloadId};
 use crate::model::{CopyLocation, VolumeCopy, VolumeOrigin};
 
-/// A volume, as far as one node needs to know it.
+/// The fields of a volume that one node needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AssignedVolume {
     /// The volume's name.
@@ -15,7 +15,7 @@ pub struct AssignedVolume {
     pub role: VolumeRole,
     /// The generation of the current copy.
     pub generation: u64,
-    /// Where the home gets the current copy from.
+    /// Where the home node gets the current copy from.
     pub origin: VolumeOrigin,
     /// See [`Volume::source_generation`](crate::model::Volume::source_generation).
     pub source_generation: u64,
@@ -23,7 +23,7 @@ pub struct AssignedVolume {
     pub aborted: u64,
     /// The generations of the copies that the node deletes.
     pub discard: Vec<u64>,
-    /// The move in which the node is the source, if it is the home, or else the target.
+    /// The move in progress. The node is its source if it is the home node, and its target otherwise.
     pub transfer: Option<AssignedMove>,
 }
 
@@ -49,7 +49,7 @@ pub struct AssignedMove {
     pub peer: NodeId,
     /// Its address.
     pub peer_addr: String,
-    /// Whether the tasks are stopped for the last round.
+    /// Whether the tasks are stopped for the final sync.
     pub finalizing: bool,
     /// The generation of a stale copy on the target that the move may overwrite, so that less is sent; or 0.
     pub base: u64,
@@ -73,7 +73,7 @@ pub struct MoveImage {
 pub enum CopyStep {
     /// Give the active copy this generation, and unseal it.
     Stamp(u64),
-    /// Close the active copy to containers, for the move with this generation.
+    /// Block new mounts of the active copy, for the move with this generation.
     Seal(u64),
     /// Set the active copy aside.
     Displace,
@@ -84,7 +84,7 @@ pub enum CopyStep {
 }
 
 impl CopyStep {
-    /// Whether the step must wait until no container has the active copy.
+    /// Whether the step must wait until no container has the active copy mounted.
     pub fn needs_idle(self) -> bool {
         matches!(self, Self::Seal(_) | Self::Displace | Self::Delete(CopyLocation::Active, _))
     }
@@ -93,11 +93,11 @@ impl CopyStep {
 /// Whether a container may mount a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// It may. If the node has no active copy, it creates one with this generation.
+    /// Mounting is allowed. If the node has no active copy, it creates one with this generation.
     Granted(u64),
-    /// Not before the node or the managers have taken another step.
+    /// Mounting must wait until the node or the managers have taken another step.
     Wait,
-    /// It may not, for this reason.
+    /// Mounting is denied, for this reason.
     Denied(String),
 }
 

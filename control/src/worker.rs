@@ -30,8 +30,8 @@ pub struct Worker {
     shutdown: Option<eviction::Shutdown>,
 }
 
-/// Whether fenced tasks may run on this node. They may until a [`LEASE`](crate::liveness::LEASE) after the
-/// node sent the last message that a leader has confirmed, by the node's own clock.
+/// The lease that allows fenced tasks to run on this node. It expires [`LEASE`](crate::liveness::LEASE) after the node
+/// sent the last message that a leader acknowledged, as measured by the node's own clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lease {
     /// The daemon has just started. No fenced task is started, and running ones are controlled by the leases
@@ -43,10 +43,10 @@ enum Lease {
     Lapsed,
 }
 
-/// An action with its number.
+/// An action with its sequence number.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Effect {
-    /// The number, which grows with every effect of a worker.
+    /// The sequence number, which increases with every effect of a worker.
     pub generation: u64,
     /// The action.
     pub action: Action,
@@ -55,27 +55,27 @@ pub struct Effect {
 /// An action for the executor, or a report to the managers.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Prepare the task's image, file systems and network, but do not start it. Answered by
+    /// Prepare the task's image, file systems and network, but do not start it. Results in
     /// [`Observation::Prepared`] or [`Observation::Unpreparable`].
     Prepare(Box<AssignedTask>),
-    /// Start a prepared task. Answered by [`Observation::Running`] or [`Observation::Ended`].
+    /// Start a prepared task. Results in [`Observation::Running`] or [`Observation::Ended`].
     Start(TaskId),
     /// Update a running task in place: change its limits, and rewrite its secrets and configs where they differ; the
     /// container's process then gets the signal of [`OnChange`](crate::model::OnChange). A restarted daemon gets this
-    /// for each running task, so it must be a no-op if nothing differs. Answered by
+    /// for each running task, so it must be a no-op if nothing differs. Results in
     /// [`Observation::UpdatedInPlace`] or [`Observation::UpdateRejected`].
     Retune {
         /// The task with its new limits and files.
         task: Box<AssignedTask>,
-        /// Time to wait before, unless another effect arrives first.
+        /// Delay before the update, unless another effect arrives first.
         delay: Duration,
     },
-    /// Stop a task in any state. Answered by [`Observation::Ended`]. Repeated with a shorter grace period, this
-    /// shortens the wait.
+    /// Stop a task in any state. Results in [`Observation::Ended`]. Repeating it with a shorter grace period shortens
+    /// the wait.
     Stop {
         /// The task.
         task: TaskId,
-        /// Time between the first stop signal and the killing of the task.
+        /// Time between the first stop signal and SIGKILL.
         grace: Duration,
         /// Time to wait before the stop signal, unless another effect arrives first.
         delay: Duration,
@@ -85,12 +85,12 @@ pub enum Action {
     Evict {
         /// The task.
         task: TaskId,
-        /// Time between the stop signal and the killing of the task.
+        /// Time between the stop signal and SIGKILL.
         grace: Duration,
         /// Time to wait before the stop signal, unless another effect arrives first.
         delay: Duration,
     },
-    /// Remove everything that is left of a task, including its logs. Answered by [`Observation::Gone`].
+    /// Remove everything that is left of a task, including its logs. Results in [`Observation::Gone`].
     Remove(TaskId),
     /// Send a report to the managers.
     Report(Report),
@@ -112,31 +112,31 @@ pub enum Observation {
     StartupProbeFailed(String),
     /// The health check succeeded.
     Healthy,
-    /// The health check has failed too often; with its last output.
+    /// The health check has reached its failure threshold; with its last output.
     Unhealthy(String),
     /// As `Unhealthy`, but the container keeps running and may recover.
     Degraded(String),
     /// The readiness probe permits connections.
     Ready,
-    /// The readiness probe has failed too often; with its last output.
+    /// The readiness probe has reached its failure threshold; with its last output.
     Unready(String),
     /// The task is running.
     Running { pid: u32 },
-    /// Something hampers the running task, such as a limit that it has hit; empty if that is over.
+    /// A warning about the running task, such as a limit that it has hit; an empty string clears it.
     Warning(String),
     /// The task runs with the new limits and files.
     UpdatedInPlace,
     /// The task keeps some of its old limits or files; with the reason.
     UpdateRejected(String),
-    /// The task has ended, or could not be started.
+    /// The task has exited, or could not be started.
     Ended {
         /// The exit code, if the task ran: 0 to 255, 128 + n for signal n.
         exit_code: Option<i32>,
         /// The error; empty if there was none.
         error: String,
     },
-    /// The task was lost through no fault of its own, with the machine or with the daemon's state; the text
-    /// says how. It is replaced at once, regardless of its restart policy.
+    /// The task was lost together with the machine or the daemon's state, as the message explains. It is replaced
+    /// immediately, regardless of its restart policy.
     Lost(String),
     /// The task was stopped by its node's shutdown, with this exit code. That is neither a failure nor a completion.
     Interrupted(Option<i32>),
@@ -144,7 +144,7 @@ pub enum Observation {
     Gone,
 }
 
-/// A task of which something may exist on the node.
+/// A task that may have a container or other resources on this node.
 #[derive(Clone, Debug)]
 struct LocalTask {
     observed: Observed,
@@ -179,7 +179,7 @@ struct LocalTask {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct LiveConfig {
     resources: TaskResources,
-    /// The bytes of its secrets and configs.
+    /// The payload IDs of its secrets and configs.
     payloads: Vec<PayloadId>,
 }
 
@@ -195,15 +195,15 @@ enum PendingRequest {
     Nothing,
     Prepare,
     Start,
-    /// Stop the task once it gets no connections any more.
+    /// Stop the task once it has been removed from load balancing.
     StopSoon,
     Stop,
     Remove,
 }
 
 impl Worker {
-    /// A worker on `node` that has `found` the remains of earlier tasks. After a restart of the daemon it
-    /// adopts running tasks, and after a restart of the machine it reports their end.
+    /// Creates a worker on `node`; `found` describes the tasks left by an earlier daemon. After a daemon restart, the
+    /// worker adopts running tasks; after a reboot, it reports them as terminated.
     pub fn new(node: NodeId, found: BTreeMap<TaskId, Observation>) -> Self {
         let mut this = Self {
             node,
@@ -279,9 +279,8 @@ impl Worker {
         effects.list
     }
 
-    /// Renews the lease after a leader has confirmed a message that the node sent at `sent_at`. Times are by the
-    /// node's own clock, which must continue while the machine sleeps. Fenced tasks may run for a lease from
-    /// then on.
+    /// Renews the lease after a leader has acknowledged a message that the node sent at `sent_at`. Fenced tasks may run
+    /// for one lease period from then. Times come from the node's own clock, which must advance during suspend.
     pub fn renew(&mut self, sent_at: Timestamp, now: Timestamp) -> Vec<Effect> {
         let until = sent_at.after(LEASE);
         if until <= now || matches!(self.lease, Lease::Until(current) if current >= until) {
@@ -339,7 +338,7 @@ impl Worker {
         self.held.iter().map(|(task, held)| held.report(*task, self.node)).collect()
     }
 
-    /// The last observed state of each task of which something may exist.
+    /// The last observed state of each task that may have resources on this node.
     pub fn held(&self) -> impl Iterator<Item = (TaskId, Observed)> {
         self.held.iter().map(|(task, held)| (*task, held.observed))
     }
@@ -446,7 +445,7 @@ fn step(
                 effects.push(Action::Remove(id));
             }
         }
-        // The task has ended and is still remembered, so its logs are kept.
+        // The task has exited but is still in the task history, so its logs are kept.
         (None, Some(_)) if ended => {}
         (None, _) => {
             let grace = grace(assigned);
@@ -476,10 +475,10 @@ pub const UNROUTE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The prefix of a running task's error message if its new limits or files could not be applied.
 pub const UNTUNED: &str = "has not been given ";
 
-/// The start of a task's message while its preparation or its start waits for something.
+/// The prefix of a task's status message while its preparation or start is blocked.
 pub const WAITING_FOR: &str = "waiting for ";
 
-/// The reason for the end of a container for which the machine, or its limit, had too little memory.
+/// The exit reason of an OOM-killed container, whether it hit its own limit or the machine ran out of memory.
 pub const OUT_OF_MEMORY: &str = "killed by the kernel: out of memory";
 
 /// The error of a fenced task that its node stopped by itself.
@@ -513,7 +512,7 @@ impl LocalTask {
         }
     }
 
-    /// Records an observation, and returns whether it contains anything new. An ended task never changes.
+    /// Records an observation, and returns whether anything changed. A task in a terminal state never changes.
     fn see(&mut self, observation: Observation, unwanted: bool) -> bool {
         if self.observed.is_terminal() {
             return false;
@@ -635,7 +634,7 @@ impl LocalTask {
                         format!("{}; it {}", self.error, self.warning)
                     }
                     Observed::Failed if is_unhealthy => std::mem::take(&mut self.error),
-                    // A task that was told to stop and ended by a signal did not fail.
+                    // A task that was asked to stop and was killed by a signal did not fail.
                     Observed::Shutdown if exit_code.is_some_and(|code| code > 128) => String::new(),
                     _ => error,
                 };
@@ -650,8 +649,8 @@ impl LocalTask {
         before != snapshot(self)
     }
 
-    /// Ends a task because of a shutdown. If the managers did not ask for that, only `Orphaned` keeps their restart
-    /// policies from counting it.
+    /// Marks a task as stopped by a node shutdown. If the managers did not request the stop, it is reported as
+    /// `Orphaned`, the only state that restart policies do not count.
     fn interrupt(&mut self, exit_code: Option<i32>, unwanted: bool) {
         match unwanted {
             true => self.end(Observed::Shutdown, exit_code, String::new()),

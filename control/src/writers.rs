@@ -1,6 +1,6 @@
-//! Finds tasks that may write to the same files on a node. Two tasks of one slot never do so at the same
-//! time: programs that store data assume that they are alone, and cannot detect a second instance with its
-//! own process ids and locks. Tasks of other slots and services may share a volume, and the user is warned.
+//! Finds tasks that may write to the same files on a node. Two tasks of one slot never do so concurrently: stateful
+//! applications assume exclusive access, and cannot detect a second instance that has its own PIDs and locks. Tasks of
+//! other slots and services may share a volume, and the user gets a warning.
 
 use crate::ids::ServiceId;
 use crate::model::{Mode, Mount, Service, TaskSpec, UpdateOrder, VolumeSpec};

@@ -8,20 +8,21 @@ use crate::volume_use::{self, Index};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The facts that a node needs to give a task its data.
+/// The information that a node needs to set up a task's mounts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TaskStorage {
     /// The volumes of which the task must have the current copy, even if it only reads.
     pub current: BTreeSet<String>,
     /// The sources of bind mounts that are created if they are missing.
     pub create_paths: BTreeSet<String>,
-    /// The first half of the names of the slot's anonymous volumes; empty if they are removed with the task.
+    /// The name prefix of the slot's anonymous volumes; empty if they are removed with the task.
     pub anonymous_prefix: String,
     /// The volumes for which a later upload than the task's has been deployed.
     pub superseded: BTreeSet<String>,
 }
 
-/// For how long after a service's creation its read-only paths are created. Later, a node without them lacks files.
+/// How long after a service is created its missing read-only bind sources are still created. After that, a missing
+/// source means that the node lacks the files.
 const FIRST_START: std::time::Duration = std::time::Duration::from_secs(600);
 
 impl TaskStorage {
@@ -54,7 +55,7 @@ impl TaskStorage {
     }
 }
 
-/// The volumes that a node has, receives, or is asked to mount. `credential` finds those for an image.
+/// The volumes that a node stores, is receiving, or must mount. `credential` looks up an image's registry credentials.
 pub(super) fn of(
     state: &State,
     node: NodeId,

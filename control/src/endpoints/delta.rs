@@ -30,7 +30,7 @@ pub enum PartDelta {
 /// The delta of the nodes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodesNews {
-    /// Whether this replaces everything that was known before.
+    /// Whether this is a full snapshot that replaces all previous entries.
     pub whole: bool,
     /// New and changed nodes.
     pub places: Vec<(u64, NodeEntry)>,
@@ -41,10 +41,9 @@ pub struct NodesNews {
 /// The delta of a part that holds services and tasks.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SectionNews {
-    /// Whether this replaces everything that was known before.
+    /// Whether this is a full snapshot that replaces all previous entries.
     pub whole: bool,
-    /// The network that the part describes, if any. Only set with a whole part, or if the network has
-    /// changed.
+    /// The network that the part describes, if any. Set only in a full snapshot, or if the network has changed.
     pub network: Option<Arc<Network>>,
     /// New and changed services.
     pub services: Vec<(ServiceId, ServiceAccess)>,
@@ -52,7 +51,7 @@ pub struct SectionNews {
     pub services_gone: Vec<ServiceId>,
     /// New and changed tasks.
     pub rows: Vec<(NetworkAddress, TaskEntry)>,
-    /// Tasks of which only the traffic state has changed.
+    /// Tasks whose only change is their traffic state.
     pub turned: Vec<(NetworkAddress, TrafficState)>,
     /// Removed tasks.
     pub rows_gone: Vec<NetworkAddress>,
@@ -150,7 +149,7 @@ fn reads_labels(state: &State, service: &Service) -> bool {
     state.cluster().is_some_and(|cluster| http::reads_labels(&cluster.settings, &service.spec))
 }
 
-/// Whether clients outside of the cluster's networks reach a service, or its labels are about routes.
+/// Whether a service is reachable from outside the cluster's networks, or has routing labels.
 fn has_clients(state: &State, service: &Service) -> bool {
     !service.endpoint.ports.is_empty() || is_routed(state, service)
 }
@@ -193,7 +192,7 @@ pub fn whole(state: &State, part: Part) -> PartDelta {
 pub fn between(before: &State, after: &State) -> BTreeMap<Part, PartDelta> {
     let mut nodes = NodesNews::default();
     let mut sections = Sections::default();
-    // Addresses whose tasks may be reached in another way than before.
+    // Addresses whose task entries may have changed.
     let mut addresses: BTreeSet<(NetworkId, Ipv4Addr)> = BTreeSet::new();
     let addresses_of = |task: &Arc<Task>| task.addresses.clone();
 

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-/// Stands for a service in the rows of gateways. No service has this id.
+/// The placeholder service ID in gateway entries. No real service has this ID.
 pub const GATEWAYS: ServiceId = ServiceId(0);
 
 /// A part of the directory.
@@ -28,7 +28,7 @@ pub enum Part {
 /// The parts of the directory that a node holds.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Directory {
-    /// Nodes by [number](crate::model::Meta::number), which stands for the node in all other parts.
+    /// Nodes by [number](crate::model::Meta::number). All other parts refer to nodes by that number.
     pub nodes: BTreeMap<u64, NodeEntry>,
     /// All parts but [`Part::Nodes`].
     pub sections: BTreeMap<Part, Section>,
@@ -74,26 +74,26 @@ pub struct ServiceAccess {
     pub vip: Option<Ipv4Addr>,
     /// Whether all connections of a client go to the same task.
     pub client_affinity: bool,
-    /// Its published ports; only in the part for these.
+    /// Its published ports; only in [`Part::Published`].
     pub ports: Vec<model::PublishedPort>,
-    /// Those that are bound to one address. An older node must not see them, since it would open them on all.
+    /// Its ports that are bound to one host IP. Older nodes must not see them, since they would bind to all addresses.
     pub bound_ports: Vec<model::PublishedPort>,
-    /// Whether tasks that are not healthy get connections while no other does.
+    /// Whether unhealthy tasks receive connections when no healthy task is available.
     pub fails_open: bool,
-    /// The settings from which the names of its tasks follow; only in a network's part.
+    /// The settings that determine the DNS names of its tasks; only in a network's part.
     pub discovery: Discovery,
     /// The allow list: services whose tasks may connect to it; only in a network's part.
     pub allow: Vec<Allow>,
-    /// Its HTTP routes, as far as nodes before level 7 may see them; only in the part for published ports.
+    /// Its HTTP routes, in the form for nodes below feature level 7; only in [`Part::Published`].
     pub http: Vec<HttpRoute>,
-    /// The same for its labels about routes.
+    /// Its routing labels, in the same form.
     pub http_labels: Labels,
-    /// The source of its routes, which replaces both; leaders before level 7 send none.
+    /// The source of its routes, which supersedes `http` and `http_labels`. Leaders below feature level 7 omit it.
     pub http_source: Option<HttpSource>,
 }
 
 impl ServiceAccess {
-    /// Whether every node takes connections for the service.
+    /// Whether every node accepts connections for the service.
     fn is_on_every_node(&self) -> bool {
         let has_port = self.ports.iter().chain(&self.bound_ports).any(|port| port.mode == PortMode::Ingress);
         has_port || self.is_routed()
@@ -104,7 +104,7 @@ impl ServiceAccess {
     }
 }
 
-/// A service that clients outside of the cluster's networks reach.
+/// A service that is reachable from outside the cluster's networks.
 struct Reached<'a> {
     service: ServiceId,
     access: &'a ServiceAccess,
@@ -129,11 +129,11 @@ pub struct TaskEntry {
     pub node: u64,
     /// The traffic that the task may get.
     pub standing: TrafficState,
-    /// The version of the task spec that the task runs, for the counts of gateways.
+    /// The version of the task spec that the task runs, for gateway metrics.
     pub spec_version: u64,
     /// Whether the task is wanted and its container runs, but it is not healthy or not ready.
     pub is_ailing: bool,
-    /// The task's id, which gives its default hostname; only in a network's part, and [not for all](names::id).
+    /// The task's ID, which determines its default hostname; only in a network's part, and [may be zero](names::id).
     pub task: TaskId,
     /// The lowest port that its image exposes; only in the part for published ports, and for services with labels.
     pub exposed_port: u16,
@@ -209,7 +209,7 @@ impl Directory {
             };
             let backends: Vec<Backend> =
                 self.usable(&rows, reached.fails_open, me).into_iter().map(|(_, backend)| backend).collect();
-            // A task on a suspect node gets no new connections and keeps those that it has: its node may be back soon.
+            // A task on a suspect node gets no new connections but keeps existing ones: its node may be back soon.
             let is_used = |address| backends.iter().any(|backend| backend.address == address);
             let keeps = |((_, address), row): &&(NetworkAddress, TaskEntry)| match row.standing {
                 TrafficState::Draining => !is_lost(row) && !is_used(*address),
@@ -232,9 +232,8 @@ impl Directory {
         section.services.iter().map(entry).collect()
     }
 
-    /// The tasks to which `me` may give new connections. A node's own tasks stay usable when the managers
-    /// lose contact with it. If all tasks are on suspect nodes, trying one is better than refusing for
-    /// certain.
+    /// The tasks to which `me` may send new connections. A node's own tasks stay usable when the managers lose contact
+    /// with it. If all tasks are on suspect nodes, trying one is better than refusing the connection.
     fn usable(
         &self,
         rows: &[(NetworkAddress, TaskEntry)],

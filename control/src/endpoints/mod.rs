@@ -117,7 +117,7 @@ pub struct PublishedPort {
     pub mode: PortMode,
     pub service: ServiceId,
     pub service_name: String,
-    /// Whether each connection begins with a header of the PROXY protocol, version 2.
+    /// Whether each connection begins with a PROXY protocol v2 header.
     pub proxy_protocol: bool,
     /// Whether all connections of a client go to the same task.
     pub client_affinity: bool,
@@ -130,18 +130,18 @@ pub struct PublishedPort {
     pub host_ip: Option<IpAddr>,
 }
 
-/// A service with routes over HTTP, or with middlewares for those of others.
+/// A service that defines HTTP routes, or middlewares for other services' routes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoutedService {
     /// The service's id.
     pub service: ServiceId,
     /// Its name.
     pub name: String,
-    /// Its routes in the form of release b9d63a4a.
+    /// Its routes, in the format that release b9d63a4a uses.
     pub http: Vec<HttpRoute>,
-    /// Its labels in that form.
+    /// Its routing labels, in the same format.
     pub labels: Labels,
-    /// The source of its routes, which replaces both.
+    /// The source of its routes, which supersedes `http` and `labels`.
     pub source: Option<HttpSource>,
     /// The lowest port that the image of its newest backend exposes; 0 without one.
     pub exposed_port: u16,
@@ -173,9 +173,9 @@ pub fn of(state: &State, node: NodeId) -> Table {
     directory.table(node)
 }
 
-/// The tasks of a service to which node `from` may give new connections, by id. A node's own tasks stay
-/// usable when the managers lose contact with it. If all tasks are on suspect nodes, trying one is better
-/// than refusing for certain.
+/// The tasks of a service to which node `from` may send new connections, sorted by ID. A node's own tasks stay usable
+/// when the managers lose contact with it. If all tasks are on suspect nodes, trying one is better than refusing the
+/// connection.
 pub fn routable<'a>(state: &'a State, service: &Service, from: NodeId) -> Vec<&'a Arc<Task>> {
     let (mut seen, mut suspect) = (Vec::new(), Vec::new());
     for task in state.tasks_of(service.id) {

@@ -9,16 +9,16 @@ use crate::template::Placeholders;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-/// The last replica whose default hostname resolves. An id is twice as large as the rest of a task's row, which every
-/// member of the network receives.
+/// The highest replica number whose default hostname resolves. A task ID is twice as large as the rest of the task's
+/// entry, which every member of the network receives.
 const NAMED_REPLICAS_MAX: u32 = 256;
 /// The length of a default hostname, which is a prefix of the task's id.
 const DEFAULT_HOSTNAME_CHARS: usize = 12;
 
-/// The settings of a service from which the names of its tasks follow.
+/// The service settings that determine the DNS names of its tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Discovery {
-    /// Its stack, whose names its tasks prefer to those of others; may be empty.
+    /// Its stack; may be empty. Its tasks resolve names within this stack first.
     pub stack: String,
     /// The hostname of its containers, with placeholders; empty for the default.
     pub hostname: String,
@@ -72,7 +72,7 @@ pub(super) fn add(
         let qualified =
             hostname.as_ref().filter(|_| !domain.is_empty()).map(|name| format!("{name}.{domain}"));
         route.names.extend(hostname.into_iter().chain(qualified));
-        // Under Compose, a program can listen on its service's name. For other tasks, that name is still the service's.
+        // Under Compose, a process can bind to its service's name. Other tasks still resolve that name to the service.
         if service.fails_open && node.id == me {
             route.names.extend(std::iter::once(&service.name).chain(&service.aliases).cloned());
         }

@@ -29,7 +29,7 @@ pub struct Explanation {
     pub summary: String,
     /// Further facts, each with a heading.
     pub facts: Vec<(&'static str, String)>,
-    /// The object's own waits, and those that it causes.
+    /// What the object is waiting for, and what it is blocking.
     pub waits: Vec<Wait>,
     /// The reasons why nodes cannot take the task, each with the number of nodes.
     pub refusals: Vec<(String, u32)>,
@@ -97,7 +97,7 @@ struct Explainer<'a> {
 }
 
 impl Explainer<'_> {
-    /// The decisions to wait that the next reconcile pass would make about an object.
+    /// The waits that the next reconcile pass would record for an object.
     fn holds(&self, subject: HoldSubject) -> impl Iterator<Item = &Hold> {
         self.holds.iter().filter(move |hold| hold.subject == subject)
     }

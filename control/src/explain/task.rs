@@ -120,7 +120,7 @@ impl Explainer<'_> {
         }
     }
 
-    /// The current waits of a task.
+    /// What a task is currently waiting for.
     pub(super) fn waits_of(&self, task: &Arc<Task>) -> Vec<Wait> {
         let wait = |what: String, since: Timestamp, next: Option<Timestamp>| Wait {
             who: task.name(),
@@ -226,7 +226,7 @@ impl Explainer<'_> {
         Some(wait(format!("task {} on {node} to {what}", holder.id), None))
     }
 
-    /// The waits of a slot whose last task has exited.
+    /// What a slot is waiting for after its last task has exited.
     fn after(&self, task: &Arc<Task>) -> Vec<Wait> {
         let mut slot: Vec<_> = self.others(task).cloned().collect();
         if slot.iter().any(|other| other.meta.number > task.meta.number) {

@@ -22,7 +22,7 @@ fn the_scheduler_chooses_the_node_ranked_first() {
         for name in ["a", "b", "c"] {
             testbed.service(with_task(spec(name, 2), fill));
             testbed.tick();
-            // The youngest task was placed last, so its node is still the best for it.
+            // The newest task was placed last, so its node is still the best for it.
             let last = testbed.state.tasks().max_by_key(|task| task.meta.number).expect("a task").id;
             let choice = told(&testbed, last).choice.expect("it has a node");
             assert!(choice.rank == 1 && choice.of >= 2, "{choice:?}");

@@ -39,7 +39,7 @@ fn each_gateway_has_an_address_where_a_service_has_routes() {
 
     let restored = State::restore(testbed.state.snapshot());
     assert!(restored.gateways().eq(testbed.state.gateways()));
-    // Each node may use its address, and the tasks' nodes know whose it is. Others need no way there.
+    // Each node can use its own address, and the tasks' nodes know its owner. Other nodes need no route to it.
     for node in &nodes {
         let address = testbed.state.gateway_address(*node, network).expect("it has one");
         assert_eq!(restored.owner_of(network, address), Some(Owner::Gateway(*node)));
@@ -105,7 +105,7 @@ fn gateways_leave_a_small_network_to_its_tasks() {
     testbed.ask(&create("web", 0)).expect("a service");
     settle(&mut testbed);
     assert_eq!(holders(&testbed, network).len(), 1, "they fill half of it at most");
-    // Six addresses: that of the network, that of the service, and four of tasks.
+    // Six addresses: one for the default gateway, one for the service, and four for tasks.
     testbed.scale("web", 4);
     settle(&mut testbed);
     let service = testbed.state.service_named("web").expect("it is there").id;

@@ -30,7 +30,7 @@ pub(crate) fn moving<'a>(state: &'a State, service: &Service, task: &Task) -> Op
     followed(state, service, task).into_iter().find(|volume| volume.transfer.is_some())
 }
 
-/// When the volumes of a task's slot last got a home.
+/// When a volume of the task's slot last finished moving to a new home node.
 pub(super) fn placed_at(state: &State, service: &Service, task: &Task) -> Option<Timestamp> {
     let moved =
         followed(state, service, task).into_iter().filter(|volume| volume.origin == VolumeOrigin::Copy);
@@ -42,7 +42,7 @@ pub(super) fn collides(state: &State, task: &Task, next: &TaskSpec) -> bool {
     writers::collide(&task.spec, next) || volume_use::has_anonymous(state, task)
 }
 
-/// The volumes that the next task of this one's slot follows.
+/// The volumes that determine where the next task in this task's slot is placed.
 fn followed<'a>(state: &'a State, service: &Service, task: &Task) -> Vec<&'a Arc<Volume>> {
     if state.volume_map().is_empty() {
         return Vec::new();

@@ -1,6 +1,6 @@
-//! Services that wait for others. A new one is [held](Service::held): it has no tasks until its dependencies are met. A
-//! deployment that changes an existing one leaves it a [pending](Service::pending) spec. The end of either wait is a
-//! change in the log, so restarts, node failures and new leaders never make a service wait again.
+//! Service dependencies. A new service is [held](Service::held): it has no tasks until its dependencies are met. When
+//! a deployment changes an existing service, the new spec stays [pending](Service::pending) until then. The end of
+//! either wait is recorded in the log, so restarts, node failures and leader changes never make a service wait again.
 
 use super::global;
 use super::slots::{has_finished, slots};
@@ -75,8 +75,8 @@ pub(crate) fn are_met(state: &State, service: &Service) -> bool {
     missing(state, service, &service.spec).is_empty()
 }
 
-/// The dependencies of one of a service's specs that are not met. If its own all are, these are the indirect ones that
-/// its deployment has changed: the unchanged services in between do not wait for them.
+/// The unmet dependencies of one of a service's specs. If all direct dependencies are met, returns the unmet transitive
+/// ones that the same deployment changed, because the unchanged services in between do not wait for them.
 fn missing<'a>(state: &'a State, service: &'a Service, spec: &'a ServiceSpec) -> Vec<(&'a str, Condition)> {
     let holds = |of: &ServiceSpec, name: &str, condition| match state.service_named(name) {
         Some(other) if !is_undone(other, service) && is_met(state, other, condition) => true,
@@ -126,10 +126,10 @@ fn is_met(state: &State, service: &Service, condition: Condition) -> bool {
         slots.iter().partition(|(_, tasks)| slot_satisfies(state, service, tasks, condition));
     match service.spec.mode.replicas() {
         Some(0) => true,
-        // A job has begun with its first task.
+        // A job counts as started once its first task has started.
         _ if service.spec.mode.is_job() && condition != Condition::Completed => !satisfied.is_empty(),
         Some(wanted) => satisfied.len() >= wanted as usize,
-        // Nodes that may have no task now are not waited for.
+        // Ignore nodes that cannot run a task right now.
         None => {
             !satisfied.is_empty() && !left.iter().any(|(slot, _)| global::is_open(state, service, **slot))
         }

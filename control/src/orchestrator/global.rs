@@ -8,9 +8,8 @@ use crate::model::{Availability, Desired, Effect, Mode, Node, NodeStatus, Servic
 use crate::plan::{PlanBuilder, Start};
 use crate::state::State;
 
-/// Opens a slot on each suitable node that has none, and closes those of nodes that left the cluster. A task
-/// on a drained node, or on one that the service's rules now exclude, is stopped: no other node can take its
-/// slot.
+/// Creates a slot on each eligible node that has none, and removes the slots of nodes that left the cluster. A task on
+/// a drained node, or on one that the placement rules now exclude, is stopped: its slot cannot move to another node.
 pub(super) fn scale(builder: &mut PlanBuilder, service: &Service) {
     let slots = slots(builder.state(), service.id);
     for (slot, tasks) in &slots {
@@ -38,7 +37,7 @@ pub(super) fn scale(builder: &mut PlanBuilder, service: &Service) {
     }
 }
 
-/// Whether a slot may get a task. Only the slot of an unsuitable node may not.
+/// Whether a slot may get a task, which is true unless it is bound to an ineligible node.
 pub(crate) fn is_open(state: &State, service: &Service, slot: Slot) -> bool {
     let Some(node) = slot.node() else { return true };
     state.node(node).is_some_and(|node| may_begin(node, &service.spec.task))

@@ -9,7 +9,7 @@ use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::sync::Arc;
 
-/// Opens the next slots, and stops tasks that the job no longer needs. Returns whether the job continues.
+/// Creates the next slots, and stops tasks that the job no longer needs. Returns whether the job continues.
 pub(super) fn run(builder: &mut PlanBuilder, service: &Service) -> bool {
     let former =
         |task: &&Arc<Task>| task.spec_version != service.spec_version && task.desired != Desired::Remove;
@@ -40,8 +40,8 @@ pub(super) fn run(builder: &mut PlanBuilder, service: &Service) -> bool {
     true
 }
 
-/// Opens slots, lowest free number first, up to the permitted number at a time, and closes those that the
-/// spec no longer asks for.
+/// Creates slots, lowest free number first, up to the concurrency limit, and removes those that the spec no longer
+/// requires.
 fn open(builder: &mut PlanBuilder, service: &Service) {
     let (completions, concurrency) =
         (service.spec.mode.replicas().unwrap_or(0), service.spec.mode.concurrency());
@@ -60,8 +60,8 @@ fn open(builder: &mut PlanBuilder, service: &Service) {
     }
 }
 
-/// Number of slots that are neither completed nor given up, plus tasks of earlier runs that have not ended
-/// yet.
+/// The number of slots that have neither completed nor exhausted their restart policy, plus the tasks of earlier runs
+/// that have not stopped yet.
 fn at_work(state: &State, service: &Service, slots: &Slots) -> usize {
     let leaving = state.occupying(service.id).filter(|task| task.desired == Desired::Remove);
     let open = slots.values().filter(|tasks| !is_done(tasks) && !is_given_up(service, tasks));

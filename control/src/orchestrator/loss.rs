@@ -9,10 +9,10 @@ use crate::volume_use;
 use std::sync::Arc;
 
 impl State {
-    /// Whether a live task on a lost node keeps its slot, so that no other task may take it yet. A fenced
-    /// task keeps it until it has certainly stopped, and is ended then. If only the service was changed to be
-    /// fenced, the node does not stop the task by itself, and the task keeps the slot until the node is back.
-    /// A task that waits for its node keeps it until the service's constraints exclude that node.
+    /// Whether a live task on a lost node keeps its slot, which blocks any replacement. A fenced task keeps it until
+    /// it is guaranteed to have stopped, and is then marked orphaned. If fencing was enabled only after the task was
+    /// created, the node does not stop the task on its own, so the task keeps the slot until the node returns. A task
+    /// with the `wait` policy keeps it until the service's constraints exclude its node.
     pub(crate) fn keeps_slot(&self, task: &Task) -> bool {
         let keeps_it = |node: &Arc<Node>| node.status == NodeStatus::Down && !self.is_sent_away(task, node);
         task.has_begun()
@@ -20,8 +20,8 @@ impl State {
             && self.node_loss(task) != OnNodeLoss::Replace
     }
 
-    /// Whether a task that is not fenced must leave its node: its volume has another copy now, or the service's
-    /// constraints have changed so that they exclude the node.
+    /// Whether an unfenced task must leave its node: the current copy of its volume is now elsewhere, or the service's
+    /// constraints have changed to exclude the node.
     fn is_sent_away(&self, task: &Task, node: &Node) -> bool {
         let Some(service) = self.service(task.service) else { return false };
         let constraints = &service.spec.task.placement.constraints;

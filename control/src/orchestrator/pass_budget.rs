@@ -1,5 +1,5 @@
-//! Distributes the slots that may be opened or closed in one reconcile pass among the services. A plan is one log
-//! entry, whose size should be bounded, and client requests wait for the pass to finish. The next pass continues.
+//! Divides the number of slots that one reconcile pass may add or remove among the services. A plan is one log entry,
+//! whose size should be bounded, and client requests wait for the pass to finish. The next pass handles the rest.
 
 use crate::ids::ServiceId;
 use crate::model::{Mode, Service};
@@ -7,14 +7,14 @@ use crate::plan::PlanBuilder;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Maximum number of slots opened or closed in one pass.
+/// Maximum number of slots added or removed in one pass.
 pub(crate) const SLOTS_PER_PASS_MAX: usize = 500;
 /// A service within this many slots of its replica count is scaled in one pass, whatever others need.
 const SMALL_SCALE_MAX: usize = 20;
 /// Divisor of the budget left to other services in such a pass: a user may be waiting for it to finish.
 const LARGE_SCALE_DIVISOR: usize = 8;
 
-/// The number of slots that each service may open or close in this pass. Services that are not listed are
+/// The number of slots that each service may add or remove in this pass. Services that are not listed are
 /// only limited by [`SLOTS_PER_PASS_MAX`].
 #[derive(Debug, Default)]
 pub(crate) struct PassBudget(BTreeMap<ServiceId, usize>);
@@ -40,13 +40,13 @@ impl PassBudget {
         Self(budget.collect())
     }
 
-    /// Number of slots that a service may open or close.
+    /// The number of slots that a service may add or remove.
     pub(super) fn share(&self, service: ServiceId) -> usize {
         self.0.get(&service).copied().unwrap_or(SLOTS_PER_PASS_MAX)
     }
 }
 
-/// Number of slots that a service has too few or too many.
+/// The difference between a service's slot count and its replica count, in either direction.
 pub(crate) fn lacks(builder: &mut PlanBuilder, service: &Service) -> usize {
     match service.spec.mode {
         _ if service.held => 0,

@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Opens slots, lowest free number first, or closes the least useful ones.
+/// Adds slots, lowest free number first, or removes the least useful ones.
 pub(super) fn scale(builder: &mut PlanBuilder, service: &Service, replicas: u32) {
     let slots = builder.slots(service.id);
     let share = builder.cached_state::<PassBudget>().0.share(service.id);
@@ -35,7 +35,7 @@ pub(super) fn scale(builder: &mut PlanBuilder, service: &Service, replicas: u32)
     }
 }
 
-/// The value of a slot when the service is scaled down; the slot with the lowest is closed first.
+/// A slot's priority during scale-down; the slot with the lowest value is removed first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct SlotValue {
     runs: bool,

@@ -9,26 +9,26 @@ use std::time::Duration;
 
 /// Maximum restart delay, unless the user chose a longer one.
 pub const DELAY_MAX: Duration = Duration::from_secs(300);
-/// Minimum run after which a task counts as healthy, so that the restart delay starts again from its lowest
-/// value. The run must also be much longer than the delay before it.
+/// Minimum uptime after which a task counts as healthy, which resets the restart backoff. The uptime must also be much
+/// longer than the preceding restart delay.
 pub const HEALTHY_AFTER: Duration = Duration::from_secs(60);
-/// Minimum ratio of the run to the delay before it.
+/// Minimum ratio of the uptime to the preceding restart delay.
 const HEALTHY_TIMES: u32 = 10;
-/// Run after which a task counts as healthy in any case.
+/// Uptime after which a task counts as healthy regardless of the preceding delay.
 const HEALTHY_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Restart {
     /// Create a task now. If it may only start later, it is prepared in the meantime.
     At(Start),
-    /// Create no task before this time: the last one could not be prepared or did not start, and another
-    /// would fail as fast.
+    /// Create no task before this time: the last one could not be prepared or started, and another would fail just as
+    /// quickly.
     Wait(Timestamp),
     /// Create no further task.
     Never,
 }
 
-/// Decides on one slot. `tasks` are its tasks, oldest first; none of them fills the slot.
+/// Decides whether to restart one slot. `tasks` are its tasks, oldest first; none of them fills the slot.
 pub(super) fn decide(service: &Service, tasks: &[Arc<Task>], now: Timestamp) -> Restart {
     let policy = &service.spec.task.restart;
     let Some(last) = tasks.last() else { return Restart::At(Start { at: now, ..Start::default() }) };
@@ -36,7 +36,7 @@ pub(super) fn decide(service: &Service, tasks: &[Arc<Task>], now: Timestamp) -> 
         return Restart::At(successor(last, service.spec_version, Start { at: now, ..Start::default() }));
     }
     if last.spec_version != service.spec_version {
-        // A spec that the slot has not tried yet has no delay for failures of the earlier one.
+        // Failures of an earlier spec do not delay a spec that the slot has not tried yet.
         return Restart::At(Start { at: now, ..Start::default() });
     }
     let clean = last.observed == Observed::Completed;
@@ -47,7 +47,7 @@ pub(super) fn decide(service: &Service, tasks: &[Arc<Task>], now: Timestamp) -> 
     }
     let is_first = was_healthy(policy, last) || was_first_to_run(tasks);
     let failures = if is_first { 1 } else { last.failures.saturating_add(1) };
-    // An ending in the future was recorded by a leader whose clock was wrong, so it causes no delay.
+    // An exit time in the future was recorded by a leader whose clock was wrong, so it causes no delay.
     let due = if last.status.at > now { now } else { last.status.at.after(delay(policy, failures)) };
     let Some(free) = attempt_free_at(policy, tasks, service.spec_version, last.restarts) else {
         return Restart::Never;
@@ -59,7 +59,7 @@ pub(super) fn decide(service: &Service, tasks: &[Arc<Task>], now: Timestamp) -> 
     Restart::At(Start { at, restarts: last.restarts.saturating_add(1), failures })
 }
 
-/// Whether a task ended without being told to, as its node reported.
+/// Whether the node reported that the task exited although it was not asked to stop.
 fn ended_by_itself(task: &Task) -> bool {
     let is_reported = matches!(
         task.observed,
@@ -75,7 +75,7 @@ fn was_healthy(policy: &RestartPolicy, task: &Task) -> bool {
 }
 
 /// Whether the last task was the first of the slot to run, while the one before could not even be prepared,
-/// for example because its image was missing. That was not a failure of the program.
+/// for example because its image was missing. That was not a failure of the application.
 fn was_first_to_run(tasks: &[Arc<Task>]) -> bool {
     matches!(tasks, [.., before, last] if before.observed == Observed::Rejected && last.status.running_at.is_some())
 }
@@ -99,7 +99,7 @@ fn attempt_free_at(
     if max == 0 {
         return None;
     }
-    // The attempt `max` places back must have left the window.
+    // The `max`th most recent attempt must have left the window.
     let attempts: Vec<_> =
         tasks.iter().filter(|t| t.spec_version == spec_version && t.restarts > 0).collect();
     let nth_last = attempts.len().checked_sub(max as usize).map(|nth| attempts[nth]);

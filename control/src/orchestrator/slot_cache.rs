@@ -13,8 +13,8 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// In a service with fewer slots than this, all are examined, which is faster than selecting some. Tests and
-/// simulations always select.
+/// In a service with fewer slots than this, examining all of them is faster than filtering. Tests and simulations
+/// always filter.
 const FILTER_SLOTS_MIN: usize = if cfg!(debug_assertions) { 1 } else { 64 };
 
 /// The cached slots of services, updated from the changes since the last access.
@@ -60,14 +60,14 @@ struct CachedService {
     rest: Option<SettledSlots>,
 }
 
-/// Which slots of a service can be left out because their tasks run as they should.
+/// Tracks which slots of a service can be skipped because their tasks are running as desired.
 #[derive(Debug)]
 struct SettledSlots {
     service: Arc<Service>,
     history: usize,
     /// When this was last checked. If the clock has been set back since, the result is discarded.
     at: Timestamp,
-    /// The other slots, without changes since the last check.
+    /// The unsettled slots that have not changed since the last check.
     unsettled: Arc<Slots>,
     /// Slots that have changed since the last check.
     affected: BTreeSet<Slot>,
@@ -194,8 +194,8 @@ impl CachedService {
     }
 }
 
-/// Whether a slot can be left out until it, its service, the cluster's settings or its node changes: one task
-/// runs in it with the current spec and has run for long enough, and any ended tasks may be kept.
+/// Whether a slot can be skipped until it, its service, the cluster's settings or its node changes: it has one task
+/// that has run the current spec for long enough, and its terminated tasks are within the history limit.
 fn is_settled(service: &Service, history: usize, tasks: &[Arc<Task>], now: Timestamp) -> bool {
     let mut live = tasks.iter().filter(|task| task.is_live());
     let (Some(task), None) = (live.next(), live.next()) else { return false };

@@ -1,5 +1,5 @@
-//! Fills each slot with one task: never with two running ones, and with none only if the restart policy says
-//! so.
+//! Keeps exactly one task in each slot. A slot never has two running tasks, and stays empty only if the restart policy
+//! requires it.
 
 use super::restart::{self, Restart};
 use super::{data, global, job, update};
@@ -13,8 +13,8 @@ use crate::time::Timestamp;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The open slots of a service with their tasks, oldest first. A slot stays open after its last task has
-/// ended for good, until its tasks are to be removed.
+/// The open slots of a service with their tasks, oldest first. A slot stays open even if its last task is never
+/// restarted, until its tasks are marked for removal.
 pub(crate) type Slots = BTreeMap<Slot, Vec<Arc<Task>>>;
 
 pub(crate) fn slots(state: &State, service: ServiceId) -> Slots {
@@ -28,9 +28,9 @@ pub(crate) fn slots(state: &State, service: ServiceId) -> Slots {
     slots
 }
 
-/// Stops all but one of the tasks wanted in a slot. There are two if a task's node seemed lost: if the node
-/// comes back before the replacement runs, the first task is kept. There are also two while a new task is
-/// being prepared beside the one that it replaces.
+/// Stops all but one of the wanted tasks in a slot. A slot has two if a task's node appeared lost; if the node returns
+/// before the replacement runs, the original task is kept. It also has two while a new task is being prepared
+/// alongside the one that it replaces.
 pub(super) fn keep_one(builder: &mut PlanBuilder, service: &Arc<Service>) {
     for tasks in builder.unsettled(service).values().filter(|tasks| tasks.len() > 1) {
         let wanted = || tasks.iter().filter(|task| task.is_live() && task.is_wanted());
@@ -45,7 +45,7 @@ pub(super) fn keep_one(builder: &mut PlanBuilder, service: &Arc<Service>) {
         };
         let ready = kept.iter().any(runs);
         let surplus = present.iter().filter(|task| kept.iter().all(|kept| kept.id != task.id));
-        // A lost task is only dismissed once its replacement runs.
+        // A lost task is stopped only once its replacement is running.
         for task in surplus.chain(absent.iter().filter(|_| ready)) {
             builder.dismiss(task);
         }
@@ -89,7 +89,7 @@ fn overlap(builder: &mut PlanBuilder, service: &Service, present: &[Arc<Task>]) 
     }
 }
 
-/// Dismisses tasks whose nodes may no longer run them, and gives each empty slot a new task if one is due.
+/// Stops tasks whose nodes may no longer run them, and gives each empty slot a new task if one is due.
 pub(super) fn refill(builder: &mut PlanBuilder, service: &Arc<Service>) {
     let mut occupied = None;
     for (slot, tasks) in &*builder.unsettled(service) {
@@ -166,9 +166,8 @@ pub(crate) fn has_quit_early(state: &State, service: &Service, task: &Task) -> b
         && !state.services().any(is_awaited)
 }
 
-/// Starts tasks that were held back, once their time has come and their slot is free, or filled by a task
-/// beside which they may run. A task on a lost node waits until the node is back or the slot has another
-/// task.
+/// Starts prepared tasks once their start time has passed and their slot is free, or holds only a task with which they
+/// may overlap. A task on a lost node waits until the node returns or the slot has another task.
 pub(super) fn release(builder: &mut PlanBuilder, id: ServiceId) {
     let Some(service) = builder.state().service(id).cloned() else { return };
     let mut held: Vec<_> = builder.unsettled(&service).values().flatten().cloned().collect();

@@ -1,6 +1,6 @@
-//! Finds slots that wait for a node although their spec is not at fault: machines are off, drained or full.
-//! Such slots do not hold up or fail an update. They do hold up a drain, because the tasks that leave the
-//! node would have to wait as well.
+//! Finds slots that are unschedulable for reasons unrelated to their spec: nodes are offline, drained or full. Such
+//! slots do not block or fail an update. They do block a drain, because the tasks that leave the node would be
+//! unschedulable too.
 
 use super::slots::Slots;
 use crate::ids::ServiceId;
@@ -11,8 +11,8 @@ use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The waiting slots that would find no node with the last good spec either, so that the update is not the
-/// cause. Resources held by a task that is being stopped count as available.
+/// The pending slots that would also be unschedulable with the last good spec, so the update is not the cause.
+/// Resources held by a task that is being stopped count as available.
 pub(super) fn stalled(builder: &mut PlanBuilder, service: &Service, slots: &Slots) -> BTreeSet<Slot> {
     let state = builder.state();
     let waiting = slots.iter().filter_map(|(slot, tasks)| {

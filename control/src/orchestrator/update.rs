@@ -147,8 +147,7 @@ fn replaces_outdated(service: &Service) -> bool {
 struct Leaving {
     slot: Slot,
     tasks: Vec<Arc<Task>>,
-    /// Whether the tasks must leave whatever their spec is: their node is drained, or another suits them
-    /// better.
+    /// Whether the tasks must move regardless of their spec: their node is drained, or they are being rebalanced.
     drained: bool,
     /// Whether the slot already has the new task.
     has_successor: bool,
@@ -182,7 +181,7 @@ pub(super) fn is_drained(state: &State, task: &Task) -> bool {
     state.home(task).is_some_and(|node| node.availability == Availability::Drain)
 }
 
-/// Whether a task must leave its node: the node is drained, or another suits the task better.
+/// Whether a task must leave its node: the node is drained, or the task is being rebalanced.
 fn must_leave_node(state: &State, service: &Service, task: &Task) -> bool {
     is_drained(state, task) || service.moved(task.id).is_some()
 }
@@ -247,8 +246,8 @@ fn replace(builder: &mut PlanBuilder, service: &Service, leaving: &Leaving, task
             Restart::Never => return false,
         },
     };
-    // A task that follows its data can only run on the drained node again, so it stops without waiting for
-    // its successor.
+    // A task that is pinned by its volume can only be replaced on the drained node, so it stops without waiting for
+    // its replacement.
     let state = builder.state();
     let is_bound =
         |task: &Arc<Task>| state.node_loss(task) == OnNodeLoss::Wait && volume_use::is_pinned(state, task);
@@ -273,8 +272,8 @@ fn replace(builder: &mut PlanBuilder, service: &Service, leaving: &Leaving, task
     first_try
 }
 
-/// Whether a slot has a new task that is not running yet, or has not run for long enough. A slot whose new
-/// task has failed holds up no others.
+/// Whether a slot has a new task that is not running yet, or has not run for long enough. A slot whose new task has
+/// failed does not block other slots.
 fn is_busy(builder: &mut PlanBuilder, service: &Service, tasks: &[Arc<Task>]) -> bool {
     let state = builder.state();
     let new = tasks.iter().rfind(|task| {
@@ -304,8 +303,8 @@ fn is_away(state: &State, service: &Service, all: &Slots) -> bool {
     kept.any(|task| state.keeps_slot(task) && !is_current(state, service, task))
 }
 
-/// Whether the current spec has run in any slot. A rollback keeps the tasks that the update had not reached: their version
-/// is an earlier one, and they run the spec.
+/// Whether the current spec has run in any slot. A rollback keeps the tasks that the update had not reached; they run
+/// the current spec although their spec version is older.
 fn has_ever_run(state: &State, service: &Service, all: &Slots) -> bool {
     let is_kept = |task: &Task| task.is_live() && task.is_wanted() && !state.is_lost(task);
     let current = |task: &&Arc<Task>| {
@@ -397,7 +396,7 @@ fn problem(
     Some(Problem { why, failed_task: waiting.map(|task| task.id), timed_out: true })
 }
 
-/// When the update fails if no task starts before; `None` without a deadline.
+/// When the update fails unless a task starts first; `None` without a progress deadline.
 fn due(state: &State, service: &Service, status: &UpdateStatus, all: &Slots) -> Option<Timestamp> {
     let update_config = service.active_update_config();
     let firsts = || all.values().filter_map(|tasks| tasks.first());
@@ -416,8 +415,8 @@ fn due(state: &State, service: &Service, status: &UpdateStatus, all: &Slots) -> 
     Some(last.after(update_config.progress_deadline))
 }
 
-/// Since when a task has had an available node: before that, it could neither start nor be replaced. A later
-/// attempt in the same slot does not restart the time.
+/// The time since which a task has had an available node; before that, it could neither start nor be replaced. A retry
+/// in the same slot does not reset this time.
 fn node_available_since(state: &State, task: &Task) -> Option<Timestamp> {
     let node = state.home(task).filter(|node| !node.status.is_lost())?;
     let assigned = |step: &&Transition| step.to == Step::Observed(Observed::Assigned);
@@ -534,8 +533,8 @@ fn end(
     all: &Slots,
     stalled: &BTreeSet<Slot>,
 ) -> bool {
-    // A spec that has not run anywhere for lack of a node remains an update until its deadline, so that its
-    // first tasks are observed if a node becomes available.
+    // If the spec has not run anywhere because no node is available, the update stays in progress until its deadline,
+    // so that its first tasks are still monitored if a node becomes available.
     let waits = !stalled.is_empty() || is_away(builder.state(), service, all);
     if waits && !has_ever_run(builder.state(), service, all) {
         match due(builder.state(), service, &status, all) {

@@ -68,7 +68,7 @@ pub fn own_certificates(all: &[HostsCertificate], now: Timestamp) -> Vec<Problem
     all.iter().filter_map(problem).collect()
 }
 
-/// The problem of a certificate that gateways cannot use. Earlier versions stored these.
+/// Reports a certificate that gateways cannot use. Earlier versions could store such certificates.
 pub fn unusable_certificate(secret: &str, reason: &str) -> Problem {
     Problem {
         severity: Severity::Degraded,
@@ -109,7 +109,7 @@ fn failed(state: &State, certificate: &HostCertificate, now: Timestamp) -> Optio
         _ if certificate.is_requested || certificate.renew_at > now => {
             (Severity::Warning, format!("the certificate for {host} cannot be replaced"))
         }
-        // A short-lived certificate would expire before its failures last for days.
+        // A short-lived certificate would expire before renewal has been failing for days, so report it earlier.
         _ if !failure.lasts() && left > 3 * 86_400 => return None,
         _ => {
             let text = format!(

@@ -113,8 +113,7 @@ impl<'a> SlotInspector<'a> {
         next.and_then(|task| self.starting_problem(task))
     }
 
-    /// Whether a slot should have a task. A slot bound to a node that is lost, drained or excluded should
-    /// not.
+    /// Whether a slot should have a task. It should not if it is bound to a lost, drained or excluded node.
     fn is_open(&self, service: &Service, slot: Slot) -> bool {
         let Some(node) = slot.node() else { return true };
         self.state.node(node).is_some_and(|node| {

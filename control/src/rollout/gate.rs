@@ -10,7 +10,7 @@ use crate::plan::PlanBuilder;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 
-/// The beginning of each message about a service that does not start because of another one, as in Docker Compose.
+/// The prefix of messages about a service that cannot start because of a dependency, as in Docker Compose.
 const DEPENDENCY_FAILED: &str = "dependency failed to start";
 
 /// Why the wait for dependencies has failed. The service still proceeds if they are met later.
@@ -21,7 +21,7 @@ pub(super) enum Blocked {
     Overdue(String),
 }
 
-/// Gives services their pending specs where the dependencies are met, and returns these services.
+/// Activates the pending specs whose dependencies are met, and returns the affected services.
 pub(crate) fn activate(builder: &mut PlanBuilder) -> Vec<ServiceId> {
     let pending = builder.state().services().filter(|service| service.pending.is_some());
     let mut activated = Vec::new();
@@ -54,7 +54,7 @@ pub(crate) fn blocked(state: &State, service: &Service, now: Timestamp) -> Optio
     Some(why)
 }
 
-/// When the wait of a gated service is overdue, if it has a deadline.
+/// When a gated service's wait times out, if it has a deadline.
 pub(crate) fn deadline(service: &Service) -> Option<Timestamp> {
     let deadline = service.desired().update.progress_deadline;
     (service.is_gated() && !deadline.is_zero()).then(|| gated_since(service).after(deadline))
@@ -64,7 +64,7 @@ fn gated_since(service: &Service) -> Timestamp {
     if service.held { service.spec_since } else { service.rollout.at }
 }
 
-/// Checks the services for which a gated one has been waiting `since`.
+/// Checks the dependencies of a gated service that started waiting at `since`.
 pub(super) fn check(state: &State, service: &Service, since: Timestamp, now: Timestamp) -> Option<Blocked> {
     let blockers = blockers(state, service);
     let failure = |(other, condition): &(&Service, Condition)| {
@@ -83,7 +83,7 @@ pub(super) fn check(state: &State, service: &Service, since: Timestamp, now: Tim
     if let Some(why) = blockers.iter().find_map(failure) {
         return Some(Blocked::Failed(format!("{DEPENDENCY_FAILED}: {why}")));
     }
-    // A migration may take any time.
+    // A migration can take arbitrarily long.
     let is_busy = |(other, condition): &(&Service, Condition)| {
         *condition == Condition::Completed && !other.is_gated() && is_working(state, other)
     };

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// How long a task may stay pending or keep failing before a rollout fails.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The number of failed attempts after which a service that others wait for to complete has failed.
+/// The number of failed attempts after which a one-shot service that others depend on is considered failed.
 const ATTEMPTS_MAX: u32 = 3;
 
 /// The log entry of a request.
@@ -25,7 +25,7 @@ const ATTEMPTS_MAX: u32 = 3;
 pub enum Commit {
     /// Its index.
     Index(u64),
-    /// Its time, which is all that the state remembers of a request that is retried.
+    /// Its timestamp, which is all that the state retains for a retried request.
     At(Timestamp),
 }
 
@@ -40,7 +40,7 @@ impl Commit {
         if is_superseded { service.rollout.index.saturating_sub(1) } else { service.meta.version }
     }
 
-    /// Whether the request has made this release.
+    /// Whether the request created this release.
     pub fn has_made(self, release: &Release) -> bool {
         match self {
             Self::Index(index) => release.index == index,
@@ -71,7 +71,7 @@ pub enum Stage {
     Stabilizing,
     /// All tasks have run for long enough, or have completed.
     Succeeded,
-    /// Tasks keep failing, cannot be placed or were given up, or a dependency has failed.
+    /// Tasks keep failing, are unschedulable or have exhausted their restart policy, or a dependency has failed.
     Failed,
     /// The update is paused.
     Paused,
@@ -121,8 +121,8 @@ fn is_gated(service: &Service, awaited: Awaited) -> bool {
         || service.pending.is_some() && !awaited.ignores_pending
 }
 
-/// The status of a change, without regard to failures of other services. If it `must_complete`, the change succeeds only
-/// when the service's tasks have exited.
+/// The status of a change, ignoring failures of other services. With `must_complete`, the change succeeds only when
+/// the service's tasks have exited.
 fn own_status(
     state: &State,
     service: &Service,
@@ -169,7 +169,7 @@ fn own_status(
         Verdict::Paused if update.is_some_and(|status| status.timed_out) => Stage::TimedOut,
         Verdict::Paused if !must_complete => Stage::Paused,
         _ if overdue.is_some() => Stage::TimedOut,
-        // A job may take long, and its failed tasks are tried again.
+        // A job may run for a long time, and its failed tasks are retried.
         Verdict::Converging if progress.job => Stage::Converging,
         _ if progress.trouble.is_some() && failed_at <= now => Stage::Failed,
         _ => Stage::Converging,
@@ -197,7 +197,7 @@ fn is_working(state: &State, service: &Service) -> bool {
     })
 }
 
-/// Whether a slot has used up the attempts that a deployment waits for.
+/// Whether a slot has exhausted the attempts that a deployment allows.
 fn has_failed_often(state: &State, service: &Service) -> bool {
     let failed = state
         .tasks_of(service.id)
@@ -212,7 +212,7 @@ fn has_failed_often(state: &State, service: &Service) -> bool {
     failed.filter(|task| task.spec_version == service.spec_version).any(|task| task.restarts >= attempts - 1)
 }
 
-/// The status of the rollback by which the cluster has undone the awaited change.
+/// The status of the automatic rollback that reverted the awaited change, if any.
 fn automatic_rollback(service: &Service, awaited: Awaited) -> Option<&UpdateStatus> {
     let is_later = match service.rollout.index {
         0 => awaited.revision != 0 && service.revision > awaited.revision,
@@ -221,7 +221,7 @@ fn automatic_rollback(service: &Service, awaited: Awaited) -> Option<&UpdateStat
     service.update_status.as_ref().filter(|status| status.automatic && is_later)
 }
 
-/// Whether the tasks have been changed again. A change of only their number is also superseded by another number.
+/// Whether a later change has modified the tasks. A scale-only change is also superseded by another replica count.
 fn is_superseded(service: &Service, awaited: Awaited) -> bool {
     let revision = |number: u64| service.previous.iter().find(|it| it.number == number).map(|it| &it.spec);
     let own = revision(awaited.revision).zip(revision(awaited.revision.saturating_sub(1)));

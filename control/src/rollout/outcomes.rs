@@ -1,4 +1,4 @@
-//! Records how each release has ended, from the rollouts of its services.
+//! Records the outcome of each release, derived from the rollouts of its services.
 
 use super::{Awaited, Stage, own_status};
 use crate::model::{Condition, Release, ReleaseOutcome};
@@ -8,18 +8,18 @@ use crate::time::Timestamp;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The longest reason that a release keeps, in bytes.
+/// Maximum length of the reason stored with a release, in bytes.
 const REASON_BYTES_MAX: usize = 512;
 
 /// The outcome of a release so far.
 enum Finding {
-    /// It is in progress, and may change by itself at this time.
+    /// It is still in progress. The timestamp, if any, is when to reevaluate it even if the state is unchanged.
     Open(Option<Timestamp>),
-    /// It has ended, for this reason.
+    /// It has finished, with this outcome and reason.
     Ended(ReleaseOutcome, String),
 }
 
-/// Ends the releases that are in progress. An owner's latest release can also succeed after it has failed.
+/// Records the outcomes of releases in progress. An owner's latest release can still succeed after it has failed.
 pub(crate) fn record_outcomes(builder: &mut PlanBuilder) {
     let state = builder.state();
     let is_open = |release: &&Arc<Release>| match release.outcome {

@@ -188,7 +188,7 @@ fn a_rotation_is_refused_if_a_node_would_not_follow() {
 fn a_certificate_is_renewed_in_time_and_at_once_if_it_comes_from_the_future() {
     let day = 86_400;
     let valid = 100 * day..190 * day;
-    // The day, the node's share in thousandths, and the days until the certificate is renewed.
+    // The day, the node's jitter in thousandths, and the days until the certificate is renewed.
     let table = [
         (100, 0, 45),
         (100, 1000, 72),

@@ -1,5 +1,5 @@
-//! Random walks through root rotations with nodes that come and go, late messages and changing leaders: nodes
-//! never stop trusting each other, and in the end all have certificates of the last root.
+//! Randomized CA rotations with node churn, delayed messages and leader changes. Nodes must never stop trusting each
+//! other, and must all end up with certificates issued by the last root.
 
 use super::tests::{next, testbed};
 use super::*;
@@ -20,7 +20,7 @@ struct Machine {
     is_up: bool,
     trusts: BTreeSet<String>,
     cert: String,
-    /// The roots to which its certificate leads through the certificates that it presents along with it.
+    /// The roots that its certificate chains to, through the intermediates that it presents.
     shows: BTreeSet<String>,
     down: VecDeque<CertificateMessage>,
     up: VecDeque<(Vec<String>, String)>,

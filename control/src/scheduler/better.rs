@@ -16,9 +16,9 @@ pub(crate) struct Better {
 }
 
 impl NodeSet {
-    /// The node on which the scheduler would now place a task for the slot of `task`, if it is strictly
-    /// better than the current one; a tie that only the node's id decides is not. Nodes that other tasks are
-    /// about to leave are not considered. The node set is unchanged afterwards.
+    /// The node on which the scheduler would now place a task for the slot of `task`, if it is strictly better than
+    /// the current one; winning a tie on node ID does not qualify. Nodes that other tasks are about to leave are not
+    /// considered. The node set is left unchanged.
     pub(crate) fn better(&mut self, state: &State, service: &Service, task: &Task) -> Option<Better> {
         let home = state.home(task)?;
         // A node that accepts no new tasks keeps the ones it has.
@@ -76,7 +76,7 @@ impl NodeSet {
     }
 }
 
-/// The tasks of a service that could be moved: they run, and are meant to.
+/// The tasks of a service that could be moved: both their desired and observed states are running.
 pub(crate) fn movable(state: &State, service: &Service) -> Vec<Arc<Task>> {
     use crate::model::{Desired, Observed};
     let runs = |task: &&Arc<Task>| {

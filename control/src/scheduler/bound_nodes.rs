@@ -22,7 +22,7 @@ pub(crate) struct BoundNodes {
     reason: Option<String>,
     /// Advice for the user if the task waits.
     pub(super) fix: String,
-    /// Whether the task waits if none of these nodes can take it; otherwise it runs on another node then.
+    /// Whether the task stays pending if none of these nodes can take it, instead of falling back to another node.
     pub(super) is_only: bool,
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn of(state: &State, task: &Task) -> Option<BoundNodes> {
     first.or_else(|| shared(state, &volumes)).or(by_name)
 }
 
-/// The home of volumes with one current copy; `None` if none of them has data yet.
+/// The home node of volumes with a single current copy; `None` if none of them has data yet.
 fn at_home<'a>(state: &State, volumes: impl Iterator<Item = &'a Volume>) -> Option<BoundNodes> {
     let mut homes: BTreeMap<NodeId, (&Volume, &Arc<Node>)> = BTreeMap::new();
     for volume in volumes.filter(|volume| volume.state != VolumeState::Unplaced) {
@@ -138,7 +138,7 @@ fn by_name(
     }
 }
 
-/// The nodes under disk pressure that are the only place for this task, or for a waiting task of its service.
+/// The nodes under disk pressure that are the only option for this task, or for a pending task of its service.
 pub(super) fn under_disk_pressure(state: &State, task: &Task) -> BTreeSet<NodeId> {
     if !state.nodes().any(|node| node.has_disk_pressure()) {
         return BTreeSet::new();
@@ -161,19 +161,18 @@ fn last<'a>(state: &'a State, task: &Task, sources: &[&str]) -> Option<&'a Arc<T
     state.tasks_of(task.service).filter(wrote).max_by_key(|other| other.meta.number)
 }
 
-/// The use that a task makes of a volume, in ascending order of importance. Volumes that are only read need
-/// not exist.
+/// How a task uses a volume, in ascending order of importance. Read-only volumes need not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Claim {
     Reads,
     /// Writes to a volume that all tasks of the service share by name.
     Shares,
-    /// Writes to a volume of its slot alone.
+    /// Writes to a volume that is private to its slot.
     Owns,
 }
 
-/// The nodes with volumes under the task's names, namely those with the most volumes of the most important
-/// kind.
+/// The nodes that already have volumes with the task's volume names. Selects those with the most volumes of the highest
+/// [`Claim`].
 fn found(state: &State, task: &Task, sources: &[&str], waits: bool) -> Option<BoundNodes> {
     let mut best: BTreeMap<(Claim, usize), (BTreeSet<NodeId>, String)> = BTreeMap::new();
     for (node, names) in state.volumes() {

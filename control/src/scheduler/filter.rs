@@ -37,8 +37,8 @@ pub(crate) enum Refusal {
 /// Maximum number of available devices listed when another is missing.
 const LISTED_DEVICES_MAX: usize = 8;
 
-/// Reasons inherent to the node, which cannot change during a pass. Disk pressure does not keep a task from the
-/// node to which it `is_bound`, because it could not run anywhere else.
+/// Checks the node properties that cannot change during a pass. Disk pressure does not exclude a node to which the task
+/// is bound (`is_bound`), because it could not run anywhere else.
 pub(super) fn closed(capacity: &NodeCapacity, spec: &TaskSpec, is_bound: bool) -> Option<Refusal> {
     let node = &capacity.node;
     if node.status != NodeStatus::Ready {
@@ -73,7 +73,7 @@ pub(super) fn closed(capacity: &NodeCapacity, spec: &TaskSpec, is_bound: bool) -
     missing.or_else(|| (node.has_disk_pressure() && !is_bound).then_some(Refusal::DiskPressure))
 }
 
-/// Checks the node's free resources for a task of which `same` others run there.
+/// Checks that the node has enough free resources for a task. `same` is the number of its service's tasks there.
 pub(super) fn full(
     capacity: &NodeCapacity,
     spec: &TaskSpec,
@@ -99,7 +99,7 @@ pub(super) fn full(
     taken.map(|(port, _)| Refusal::HostPort(*port))
 }
 
-/// The distance of a refusal: the later the filter the nearer, then the smaller the missing share.
+/// How far a rejected node is from fitting. Failing a later filter is closer; ties go to the smaller shortfall.
 type Distance = (std::cmp::Reverse<u8>, u64);
 
 /// Describes the missing resource, with the distance; `None` for a node that is not available.

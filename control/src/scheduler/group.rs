@@ -1,11 +1,10 @@
-//! Groups of equal tasks: those of one service and spec. For the first task of a group all nodes are scored,
-//! for each further one only the nodes that have got a task since.
+//! Groups of identical tasks: those with the same service and spec. All nodes are scored for the first task of a
+//! group; for each further task, only the nodes that have since received a task are rescored.
 //!
-//! Nodes are divided into *leaves*, within which all attributes are equal that the group's rules and
-//! preferences use. Facts that a leaf's nodes share (how many tasks of the service are in this zone, whether
-//! a task of another service is) are counted once for the leaf, and each leaf keeps its own nodes in a heap.
-//! The best node is the best of all leaves' best ones, so a decision takes as many steps as there are leaves,
-//! not nodes.
+//! Nodes are partitioned into *leaves*: sets of nodes that agree on every attribute used by the group's rules and
+//! preferences. Facts shared by a leaf's nodes (how many of the service's tasks are in this zone, whether another
+//! service has a task there) are computed once per leaf, and each leaf keeps its nodes in a heap. The best node is the
+//! best of the heaps' tops, so a decision is linear in the number of leaves, not nodes.
 
 use super::bound_nodes;
 use super::filter::{self, Refusal};
@@ -29,7 +28,7 @@ struct NodeScore {
     faulty: bool,
     /// The sum of the weights in favor of the node.
     soft: Reverse<i64>,
-    /// The order in which equal nodes are filled: see [`tail`].
+    /// The tie-breaker of the placement strategy; see [`tail`].
     tail: [u64; 3],
     node: NodeId,
 }
@@ -45,7 +44,7 @@ pub(super) struct Score {
     pub(super) node: NodeId,
 }
 
-/// A node in its leaf's heap. It is out of date if its stamp differs from the node's.
+/// A node in its leaf's heap. The entry is stale if its stamp differs from the node's.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Entry {
     own: NodeScore,
@@ -54,7 +53,7 @@ struct Entry {
 }
 
 struct Leaf {
-    /// The domain of these nodes in each of the group's columns.
+    /// The topology domain of these nodes in each of the group's columns.
     domains: Vec<u32>,
     /// The leaf's branch on each level of spreading.
     branches: Vec<u32>,
@@ -68,11 +67,11 @@ enum AffinityKind {
     Prefer(i64),
 }
 
-/// A rule about the tasks of a service.
+/// An affinity or anti-affinity rule that targets a service's tasks.
 struct Term {
     /// `None` if the service does not exist.
     target: Option<ServiceId>,
-    /// The group's column that defines "near"; `None` means the same node.
+    /// The group's column that holds the topology key; `None` means the same node.
     over: Option<usize>,
     demand: AffinityKind,
     /// The description for users, worded to fit before "on 3 nodes".
@@ -271,7 +270,7 @@ impl Group {
     pub(super) fn catch_up(&mut self, node_set: &NodeSet) {
         let changes = &node_set.affected[self.seen..];
         self.seen = node_set.affected.len();
-        // The first task of a service that should be near itself excludes all nodes that are not near it.
+        // The first task of a service with self-affinity excludes all nodes outside its topology domain.
         let began = self.begins_anywhere();
         for (index, service, touch) in changes {
             self.note(*index, *service, if *touch == TaskChange::Given { 1 } else { -1 });
@@ -289,7 +288,7 @@ impl Group {
         }
     }
 
-    /// Whether the service should be near itself and has no tasks yet.
+    /// Whether the service has self-affinity and no tasks yet, so that its first task can go anywhere.
     fn begins_anywhere(&self) -> bool {
         self.terms.iter().any(|term| term.demand == AffinityKind::Near && self.is_first(term))
     }
@@ -434,7 +433,7 @@ fn tail(filling: Filling, capacity: &NodeCapacity, spec: &TaskSpec, (same, total
     }
 }
 
-/// The rules of a task about other services, and the rules of other services about this one.
+/// The task's affinity rules, plus other services' anti-affinity rules that target its service.
 fn terms(
     node_set: &mut NodeSet,
     state: &State,

@@ -59,7 +59,7 @@ pub(crate) fn schedule(builder: &mut PlanBuilder) {
     };
     let mut waiting = pending;
     waiting.retain(|task| !assign(builder, task));
-    // Tasks just placed may be the ones near which others should be.
+    // Tasks that were just placed may satisfy the affinity rules of others.
     loop {
         let before = waiting.len();
         waiting.retain(|task| !has_affinity(task) || !assign(builder, task));
@@ -81,7 +81,7 @@ pub(crate) fn schedule(builder: &mut PlanBuilder) {
     }
 }
 
-/// Whether a task must be near the tasks of some service.
+/// Whether a task has an affinity rule (as opposed to anti-affinity).
 fn has_affinity(task: &Task) -> bool {
     task.spec.placement.affinities.iter().any(|affinity| affinity.rule == AffinityRule::Together)
 }
@@ -91,7 +91,7 @@ pub(crate) fn refusals(state: &State, now: Timestamp, task: &Task) -> Option<fil
     NodeSet::new(state, now, None).refusals(state, task)
 }
 
-/// Why no node may get tasks with this spec, however free it is; `None` if one may.
+/// Why no node is eligible for this spec, regardless of free capacity; `None` if one is.
 pub(crate) fn closed(state: &State, spec: &TaskSpec) -> Option<filter::Refusals> {
     let mut refusals = filter::Refusals::default();
     for node in state.nodes().filter(|node| node.status != NodeStatus::Left) {

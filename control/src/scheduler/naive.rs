@@ -1,6 +1,5 @@
-//! The scheduling policy once more, in its simplest form: for each task every node is examined again, and
-//! everything is counted from the list of all tasks. Tests check that the scheduler always makes the same
-//! decisions.
+//! A naive reference implementation of the scheduling policy: it reexamines every node for each task, and recomputes
+//! all counts from the full task list. Tests check that the real scheduler always makes the same decisions.
 
 use crate::ids::{NodeId, ServiceId};
 use crate::model::*;
@@ -28,7 +27,7 @@ pub(super) fn assignments(state: &State, now: Timestamp) -> Vec<Change> {
         true
     };
     pending.retain(|task| !place(task));
-    // Tasks that must be near others are tried again as long as any of them gets a node.
+    // Tasks with affinity rules are retried as long as any of them gets placed.
     let has_affinity = |task: &Task| {
         task.spec.placement.affinities.iter().any(|affinity| affinity.rule == AffinityRule::Together)
     };
@@ -69,7 +68,7 @@ fn homes(state: &State, service: ServiceId) -> Vec<Arc<Node>> {
     homes.filter(|node| !node.status.is_lost()).cloned().collect()
 }
 
-/// Number of tasks of a service near a node.
+/// The number of a service's tasks in the same topology domain as a node.
 fn near(state: &State, node: &Node, service: ServiceId, over: Option<&ConstraintKey>) -> usize {
     let same = |other: &&Arc<Node>| match over {
         None => other.id == node.id,
@@ -87,7 +86,7 @@ fn ports(state: &State, task: &Task) -> BTreeSet<(u16, Protocol)> {
     ports.filter(|port| port.mode == PortMode::Host).map(|port| (port.published, port.protocol)).collect()
 }
 
-/// The names of a kind that no task on the node holds.
+/// The named generic resources of this kind that no task on the node holds.
 fn free_names(state: &State, node: &Node, kind: &str) -> BTreeSet<String> {
     let Some(GenericResource::Named(names)) = node.description.generic.get(kind) else {
         return BTreeSet::new();
@@ -150,7 +149,7 @@ fn can(state: &State, node: &Node, task: &Task) -> bool {
         && held.iter().all(|other| ports(state, other).is_disjoint(&ports(state, task)))
 }
 
-/// Whether the task's rules about other services, and theirs about it, permit the node.
+/// Whether the node satisfies the task's affinity rules, and other services' anti-affinity rules that target it.
 fn related(state: &State, node: &Node, task: &Task) -> bool {
     let own = task.spec.placement.affinities.iter().filter(|rule| rule.weight.is_none()).all(|rule| {
         let target = state.service_named(&rule.service).map(|service| service.id);
@@ -232,7 +231,7 @@ fn filled(state: &State, node: &Node, task: &Task) -> Vec<u64> {
     }
 }
 
-/// The nodes on which more is reserved than they have, with the reserved amounts.
+/// The nodes whose reservations exceed their capacity, with the reserved amounts.
 pub(super) fn overcommitted(state: &State) -> BTreeMap<String, Resources> {
     let mut over = BTreeMap::new();
     for node in state.nodes() {

@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A node on which a service's current spec has failed this often …
+/// The number of failures of a service's current spec within [`FAULTY_WINDOW`] that makes a node its last choice.
 const FAULTY_FAILURES: u32 = 5;
-/// … within this time is the last choice for it.
+/// The period over which failures on a node are counted.
 const FAULTY_WINDOW: Duration = Duration::from_secs(300);
 
 /// Ports that a task occupies on its node.
@@ -107,7 +107,7 @@ impl NodeCapacity {
         !self.failures.is_empty()
     }
 
-    /// Takes the task's resources, which it keeps until it has ended, even while it is being stopped.
+    /// Reserves the task's resources. It holds them until it has exited, even while it is being stopped.
     pub(super) fn occupy(&mut self, spec: &TaskSpec, ports: &HostPorts, claims: &Claims) {
         let reserved = spec.resources.reservations;
         self.used.nano_cpus = self.used.nano_cpus.saturating_add(reserved.nano_cpus);

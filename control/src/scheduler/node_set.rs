@@ -29,8 +29,8 @@ pub(crate) struct NodeSet {
     places: BTreeMap<NodeId, u32>,
     /// Slots whose tasks are being moved to another node.
     movers: BTreeSet<(ServiceId, Slot)>,
-    /// Nodes that tasks are about to leave. Such a node looks fuller than it soon will be, so no task is
-    /// moved to it before.
+    /// Nodes that tasks are about to leave. Such a node looks fuller than it soon will be, so no task is moved to it
+    /// until they have left.
     pub(super) left: BTreeSet<u32>,
     keep_apart: BTreeMap<String, Vec<(ServiceId, Option<ConstraintKey>)>>,
     groups: Vec<Group>,
@@ -51,7 +51,7 @@ pub(super) struct Ranking {
     pub(super) filling: Filling,
 }
 
-/// The nodes grouped by one attribute into domains, over which a service can be spread.
+/// The nodes grouped by one attribute into topology domains, over which a service can be spread.
 pub(super) struct Column {
     key: ConstraintKey,
     /// The domain of each node.
@@ -256,7 +256,7 @@ impl NodeSet {
         &self.columns
     }
 
-    /// The services whose rules keep tasks of this service away from theirs.
+    /// The services with a required anti-affinity rule against this service.
     pub(super) fn keep_apart(&self, service: &str) -> Vec<(ServiceId, Option<ConstraintKey>)> {
         self.keep_apart.get(service).cloned().unwrap_or_default()
     }

@@ -9,8 +9,8 @@ use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Marks tasks that stop once a younger task of their slot runs. They keep their resources and count against
-/// the maximum per node, but not when tasks are spread.
+/// Marks tasks that will stop once a newer task in their slot runs. They keep their resources and count against the
+/// per-node maximum, but are ignored for spreading.
 pub(super) fn note_leaving(state: &State, capacities: &mut [NodeCapacity]) {
     let waits = |task: &&Arc<Task>| task.observed == Observed::Pending && task.is_wanted();
     let services: BTreeSet<ServiceId> = state.unplaced().filter(waits).map(|task| task.service).collect();

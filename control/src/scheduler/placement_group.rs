@@ -37,8 +37,8 @@ pub(crate) fn obstacle(state: &State, units: &[&VolumeSlot], node: &Arc<Node>) -
     })
 }
 
-/// The nodes that may become the home of a task's volumes, none of which has one yet, and why the others may not.
-/// `None` if the task can choose by itself.
+/// The candidate home nodes for a task's volumes, none of which is placed yet, and why other nodes are excluded.
+/// `None` if the volumes do not constrain the task.
 pub(super) fn first_homes(state: &State, task: &Task) -> Option<(BTreeSet<NodeId>, String)> {
     let volumes = volume_use::required(state, task);
     let first = volumes.first()?;
@@ -68,7 +68,7 @@ pub(super) fn first_homes(state: &State, task: &Task) -> Option<(BTreeSet<NodeId
     Some((nodes, format!("{services} share {} and must fit on one node", first.describe())))
 }
 
-/// The node on which a host path most likely is: that of the slot's last task, or else the one that deployed it.
+/// The node most likely to have a host path: that of the slot's last task, or else the one it was deployed from.
 fn preferred<'a>(state: &'a State, task: &Task, has_host_path: bool) -> Option<&'a Arc<Node>> {
     let service = state.service(task.service).filter(|_| has_host_path)?;
     let earlier =

@@ -5,7 +5,7 @@ use crate::state::Change;
 use crate::testing::{MIB, Testbed, port, spec, with_task};
 use expect_test::{Expect, expect};
 
-/// Nodes are written `name:GiB` with `!` for silent, `-` for paused, and `/key=value` for a label. Running
+/// Nodes are written `name:GiB` with `!` for unresponsive, `-` for paused, and `/key=value` for a label. Running
 /// tasks are written `service@node`. `ask` is the service of the task to place, with its reservation in GiB
 /// and its constraints.
 #[allow(clippy::needless_pass_by_value)]
@@ -413,7 +413,7 @@ mod like_the_naive_one {
         (testbed, nodes)
     }
 
-    /// Lets tasks wait for a node, and compares the decisions of both schedulers.
+    /// Creates pending tasks, and compares the decisions of both schedulers.
     fn compare(testbed: &mut Testbed) -> Result<(), TestCaseError> {
         let open: Vec<_> = testbed
             .state
@@ -472,7 +472,7 @@ mod like_the_naive_one {
                         wanted.endpoint.ports.push(self::port(published, 80, PortMode::Host));
                     }
                     let request = crate::admission::Request::CreateService { spec: wanted, networks: vec![] };
-                    // Some rules contradict each other, so a request may be refused.
+                    // Some rules contradict each other, so a request may be rejected.
                     let _ = testbed.ask(&request);
                 }
                 compare(&mut testbed)?;

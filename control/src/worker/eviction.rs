@@ -31,7 +31,7 @@ impl Worker {
 }
 
 impl Shutdown {
-    /// Evicts the tasks whose turn has come.
+    /// Evicts the tasks that no other running task depends on.
     pub(super) fn evict(
         &self,
         node: NodeId,

@@ -270,7 +270,7 @@ fn refused_limits_are_reported_once_and_retried_with_growing_delays() {
         worker.observe(T1, refusal());
     }
     check(worker.observe(T1, refusal()), expect!["retune 1 after 60s"]);
-    // Different limits replace the refused ones at once, and a refusal is reported again.
+    // Different limits replace the rejected ones immediately, and a rejection is reported again.
     check(worker.assign(&with(10)), expect!["retune 1"]);
     check(worker.observe(T1, Observation::UpdateRejected("no such disk".into())), expect!["report 1 running, retune 1 after 2s"]);
     assert_eq!(error(&worker), "has not been given the limits asked for: no such disk");

@@ -1,5 +1,5 @@
-//! Ensures that a task does not write to a volume while a task that it replaces still does, whatever the managers
-//! say: they may have given up a task that still runs here, or may run a version without this check.
+//! Ensures that a task never writes to a volume while its predecessor still does, regardless of the assignment: the
+//! managers may have orphaned a task that is still running here, or may run a version without this check.
 
 use super::{Effects, Lease, LocalTask, PendingRequest, step};
 use crate::assignment::AssignedTask;
@@ -20,7 +20,7 @@ pub(super) struct SlotSpec {
 
 impl SlotSpec {
     pub(super) fn of(task: &AssignedTask) -> Self {
-        // All tasks are on this node, so its own placeholders need no true values.
+        // All tasks are on this node, so the node placeholders can have dummy values.
         let placeholders = Placeholders::new(task, "{node}", "{hostname}");
         let mut volumes = BTreeSet::new();
         for mount in task.spec.mounts() {
@@ -75,7 +75,7 @@ pub(super) fn must_wait(
     writes && held.iter().any(|(id, other)| *id != task.id && runs(other) && in_the_way(id, other))
 }
 
-/// Starts tasks that were waiting for another to end.
+/// Starts tasks that were waiting for another to exit.
 pub(super) fn next(
     node: NodeId,
     lease: Lease,

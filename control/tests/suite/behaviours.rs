@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-/// Number of behaviours in each section of the inventory that concerns orchestration.
+/// Number of behaviors in each section of the inventory that concerns orchestration.
 const SECTIONS: [(char, usize); 6] = [('C', 9), ('D', 24), ('E', 14), ('F', 20), ('G', 12), ('H', 8)];
 
 #[test]

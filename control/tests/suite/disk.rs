@@ -21,7 +21,7 @@ impl Disk {
         self.assigned = Some(volumes);
     }
 
-    /// Forgets what a daemon has only in memory.
+    /// Discards the daemon's in-memory state.
     pub fn restart(&mut self) {
         self.assigned = None;
         for (copy, _) in self.copies.iter_mut().filter(|(copy, _)| copy.stage != MoveStage::Complete) {
@@ -67,7 +67,7 @@ impl Disk {
         }
     }
 
-    /// Asks for a volume for a task, and creates it if that is granted.
+    /// Requests access to a volume for a task, and creates the volume if access is granted.
     pub fn open(&mut self, name: &str, needs_current: bool) -> Access {
         let access = volume_copies::access(name, self.volume(name), &self.copies_of(name), needs_current);
         if let (Access::Granted(generation), None) = (&access, self.rows(name)) {
@@ -91,7 +91,7 @@ impl Disk {
         self.copies.iter().map(reported).collect()
     }
 
-    /// Takes the steps that the assignment asks for. Returns whether there were any.
+    /// Takes the steps that the assignment requires. Returns whether there were any.
     pub fn reconcile(&mut self, in_use: &BTreeSet<String>, now_ms: u64) -> bool {
         let names: BTreeSet<String> = self.copies.iter().map(|(copy, _)| copy.name.clone()).collect();
         let mut has_changed = false;
@@ -114,7 +114,7 @@ impl Disk {
         targets.filter_map(|volume| Some((volume.name.clone(), volume.transfer.clone()?))).collect()
     }
 
-    /// The rows that this machine sends as the source of a move. For the last round, its copy must be sealed.
+    /// The rows that this machine sends as the source of a move. For the final sync, its copy must be sealed.
     pub fn serve(&self, name: &str, generation: u64, is_last: bool) -> Option<Rows> {
         let volume = self.volume(name).filter(|volume| volume.role == VolumeRole::Home)?;
         volume.transfer.as_ref().filter(|transfer| transfer.generation == generation)?;

@@ -1,5 +1,4 @@
-//! The modules of a crate import each other in one direction, so that each can be read and changed without those
-//! that use it.
+//! A crate's modules have no import cycles, so each can be read and changed without the modules that use it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -53,7 +52,7 @@ fn a_circle_is_found_whatever_leads_to_it() {
     assert_eq!(imported(source), ["a", "b", "c", "e"].map(str::to_owned).into());
 }
 
-/// Adds the imports of all files below a folder. `module` is the crate's module to which they belong.
+/// Adds the imports of all files under a directory. `module` is the crate's module to which they belong.
 fn read(folder: &Path, module: Option<&str>, imports: &mut Imports) {
     for entry in fs::read_dir(folder).expect("a folder of sources") {
         let path = entry.expect("an entry").path();
@@ -69,7 +68,7 @@ fn read(folder: &Path, module: Option<&str>, imports: &mut Imports) {
     }
 }
 
-/// The modules of its own crate that a source names, without its tests.
+/// The modules of the same crate that a source file refers to, excluding its tests.
 fn imported(source: &str) -> BTreeSet<String> {
     let code = source.split("#[cfg(test)]").next().unwrap_or_default();
     let lines = code.lines().map(|line| line.split("//").next().unwrap_or_default());
@@ -85,7 +84,7 @@ fn imported(source: &str) -> BTreeSet<String> {
             depth += i32::from(c == '{') - i32::from(c == '}');
             c == ',' && depth == 0 || depth < 0
         });
-        // A part after the group's end begins with something else than a name.
+        // A part after the end of the group does not begin with an identifier.
         let end = group.find(';').unwrap_or(group.len());
         found.extend(
             parts.take_while(|part| part.as_ptr() as usize - group.as_ptr() as usize <= end).map(word),
@@ -99,7 +98,7 @@ fn word(text: &str) -> String {
     text.trim_start().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect()
 }
 
-/// Modules that import each other in this order, the first one again at the end.
+/// An import cycle, if there is one, with the first module repeated at the end.
 fn circle(imports: &Imports) -> Option<Vec<String>> {
     let mut done = BTreeSet::new();
     imports.keys().find_map(|start| follow(imports, start, &mut Vec::new(), &mut done))

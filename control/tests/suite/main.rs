@@ -1,5 +1,4 @@
-//! Tests of all decisions together: scenarios and properties that run the real functions in a small simulated
-//! world.
+//! Integration tests: scenarios and property tests that run the real control logic in a small simulated cluster.
 
 /// Adds a line to a string.
 macro_rules! say {

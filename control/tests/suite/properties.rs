@@ -1,5 +1,5 @@
-//! Properties that hold in every situation. In each turn, the world also checks that the leader's decision is
-//! a function of its input, can be applied to the state it was made from, and leaves nothing to decide.
+//! Invariants that hold in every situation. In each reconcile pass, the simulator also checks that the leader's plan
+//! is deterministic, applies to the state it was derived from, and leaves nothing to do.
 
 use crate::world::{FOUNDER, GIB, World, capacity, spec};
 use proptest::prelude::*;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 const TICK: Duration = Duration::from_millis(250);
 
-/// A spec whose tasks carry the number of the change that made it.
+/// A spec whose tasks are marked with the number of the change that created it.
 fn marked(mut spec: ServiceSpec, mark: u32) -> ServiceSpec {
     Arc::make_mut(&mut spec.task).containers[0].env =
         vec![EnvVar { name: "MARK".into(), value: mark.to_string() }];
@@ -61,7 +61,7 @@ impl Shop {
         Self { world, nodes }
     }
 
-    /// Makes a request, and returns the waits for these services, as the daemon would answer them.
+    /// Sends a request, and returns the waits for these services, as the daemon would report them.
     fn ask(&mut self, request: &Request, names: &[&str], ignores_pending: bool) -> Vec<Wait> {
         if self.world.ask(request).is_err() {
             return Vec::new();
@@ -91,7 +91,7 @@ impl Shop {
             .filter(|it| !matches!(it, Stage::Converging | Stage::Stabilizing | Stage::RollingBack))
     }
 
-    /// Lets time pass until each wait has ended, and returns how.
+    /// Advances time until every wait has finished, and returns the final stages.
     fn finish(&mut self, waits: &[Wait]) -> Vec<Stage> {
         let mut ends = vec![None; waits.len()];
         for _ in 0..4 * 3600 {
@@ -105,7 +105,7 @@ impl Shop {
         panic!("{:?} do not end", waits.iter().map(|wait| self.status(*wait)).collect::<Vec<_>>());
     }
 
-    /// The marks of the containers of a service that the machines have, if they are in this state.
+    /// The marks of a service's containers on all machines whose state matches `fits`.
     fn containers(&self, name: &str, fits: impl Fn(&Observation) -> bool) -> Vec<u32> {
         let all = self.world.machines.values().flat_map(|machine| &machine.containers);
         let tasks = all.filter(|(_, seen)| fits(seen)).filter_map(|(id, _)| self.world.state.task(*id));
@@ -127,7 +127,7 @@ impl Shop {
             .collect()
     }
 
-    /// A shop whose first release runs.
+    /// A `shop` project whose first release is running.
     fn deployed() -> Self {
         let mut shop = Self::new();
         let waits = shop.deploy(project(1, "done", "app"));
@@ -237,7 +237,7 @@ fn under_compose_a_service_that_exits_with_0_is_done_and_one_that_crashes_is_rep
     shop.world.run_coarsely(Duration::from_secs(60));
     assert_eq!((shop.running("web"), shop.world.state.tasks_of(waits[0].service).count()), (vec![1], 1));
 
-    // `up` starts a server again that has shut down, and no one-shot.
+    // `up` restarts a server that has exited, but not a one-shot service.
     shop.world.exit(*shop.world.running().keys().next().expect("web runs"), 0);
     shop.world.run_coarsely(Duration::from_secs(60));
     assert!(shop.running("web").is_empty());
@@ -298,7 +298,7 @@ fn a_rotated_secret_outlasts_deployments_until_its_file_changes() {
     shop.deploy(with(3, edited));
     assert_eq!(current(&shop), Some(rotated));
 
-    // The file catches up.
+    // The Compose file is updated to match.
     shop.deploy(with(4, rotated));
     shop.world
         .ask(&Request::RollbackSet { owner: "shop".into(), to: Some(1) })
@@ -518,14 +518,14 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// A shop with the commands that wait, and the facts by which their reports are checked.
+/// A `shop` project with its waiting commands, and the facts against which their reports are checked.
 struct History {
     shop: Shop,
     waits: Vec<Wait>,
     last: DeclaredSet,
     /// The marks of migrations that have exited with 0.
     migrated: BTreeSet<u32>,
-    /// The marks that only a deployment has given to `web`, so that they wait for their migrations.
+    /// The marks that reached `web` only through a deployment, and so must wait for their migrations.
     gated: BTreeSet<u32>,
 }
 

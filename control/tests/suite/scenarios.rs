@@ -185,7 +185,7 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
     Ok(())
 }
 
-/// The tasks that would find no place after the loss of each node.
+/// Prints the tasks that would be unschedulable after the loss of each node.
 fn spare(world: &World, out: &mut String) {
     let spare = rswarm_control::headroom::headroom(&world.state, world.now);
     let (examined, of) = (spare.examined, spare.of);
@@ -453,7 +453,7 @@ fn youngest(world: &World, called: &str) -> Result<TaskId, String> {
     Ok(tasks.max_by_key(|task| task.meta.number).ok_or("no such task")?.id)
 }
 
-/// A task's name, with a node's host name instead of its id.
+/// A task's name, with the node's hostname instead of its ID.
 fn name(world: &World, task: &Task) -> String {
     let node = task.slot.node().and_then(|node| world.state.node(node));
     node.map_or_else(|| task.name(), |node| format!("{}.{}", task.service_name, node.hostname))

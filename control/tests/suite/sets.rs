@@ -1,5 +1,5 @@
-//! Sets of declared objects, applied, rolled back and changed by hand in any order: a set that was just applied changes
-//! nothing when it is applied again.
+//! Apply sets that are applied, rolled back and edited manually in any order. Applying the same set twice in a row
+//! must change nothing the second time.
 
 use crate::world::{World, capacity, spec};
 use proptest::prelude::*;
@@ -119,7 +119,7 @@ proptest! {
                     continue;
                 }
             };
-            // A set may be refused, such as one without a config that a service of the last set still has.
+            // A set may be rejected, for example if it omits a config that a service of the previous set still uses.
             if world.ask(&request).is_err() {
                 continue;
             }

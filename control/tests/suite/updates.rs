@@ -196,7 +196,7 @@ fn other_limits_are_given_to_tasks_where_they_run() {
     let mut world = populated(World::of_level(rswarm_control::level::PROFILES - 1), &pace);
     let before = limits(&world);
     assert_eq!(before.len(), REPLICAS as usize);
-    // Managers of an older level cannot change limits of running tasks, so they replace the tasks.
+    // At an older feature level, managers cannot update limits in place, so they replace the tasks.
     limit(&mut world, 1 << 30, 0);
     let replaced = limits(&world);
     assert!(

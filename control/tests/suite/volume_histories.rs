@@ -43,11 +43,11 @@ struct History {
     random: StdRng,
     is_verbose: bool,
     nodes_joined: usize,
-    /// The volumes for which the user has asked for another copy, until the cluster has settled on one.
+    /// The volumes for which the user has requested a different copy, until the cluster has settled on one.
     excused: BTreeSet<&'static str>,
-    /// The volumes of which the user or a fault has taken away rows.
+    /// The volumes that have lost rows through a user action or a fault.
     damaged: BTreeSet<&'static str>,
-    /// The volumes that have got another copy since the backup, other than by a move.
+    /// The volumes whose current copy has changed since the backup, other than by a move.
     replaced: BTreeSet<String>,
     /// Each volume's generations so far.
     homes: BTreeSet<(String, u64)>,
@@ -243,7 +243,7 @@ impl History {
         }
     }
 
-    /// Repairs the machines. Each service then runs, at the latest when a user has given up its volume.
+    /// Repairs the machines. Every service must then run, if necessary after the user has abandoned its volume.
     fn heal(&mut self) {
         self.join();
         // A restore brings back nodes whose machines have joined under another name since.

@@ -1,5 +1,5 @@
 //! A simulated cluster: the real control loop of the leader, the real worker of each node, and containers
-//! that obey at once. Time passes in steps; reports and assignments arrive within one step.
+//! that respond instantly. Time passes in steps; reports and assignments arrive within one step.
 
 use crate::disk::Disk;
 use crate::world_volumes::{Contents, Mounted};
@@ -15,7 +15,7 @@ use std::time::Duration;
 pub const STEP: Duration = Duration::from_millis(50);
 /// Run time of a task with the image `work`.
 const WORK: Duration = Duration::from_secs(10);
-/// Time that the image `lingers` takes to end when it is stopped.
+/// Time that the image `lingers` takes to exit when it is stopped.
 const LINGERS: Duration = Duration::from_secs(3);
 /// Time that a slow image takes to start.
 const SLOW: Duration = Duration::from_secs(5);
@@ -36,7 +36,7 @@ pub struct World {
     addresses: usize,
     index: u64,
     steps: u64,
-    /// The state that the leader and the nodes last examined, and the time of the leader's next turn.
+    /// The state that the leader and the nodes last examined, and the time of the next reconcile pass.
     looked_at: u64,
     due: Timestamp,
     /// Tasks that are slow to start.
@@ -46,7 +46,7 @@ pub struct World {
     stops: Vec<(Timestamp, NodeId, TaskId)>,
 }
 
-/// The nodes' copies of the directory, updated after every so many changes.
+/// The nodes' copies of the directory, updated once every N changes.
 #[derive(Default)]
 struct Follower {
     every: u64,
@@ -95,7 +95,7 @@ pub struct Machine {
     pub disk: Disk,
     /// The volumes of each container.
     pub mounts: BTreeMap<TaskId, Vec<Mounted>>,
-    /// The level of the node's program.
+    /// The feature level of the node's binary.
     pub level: u32,
     /// The preparations and starts that wait for a volume.
     waiting: BTreeMap<TaskId, worker::Effect>,
@@ -107,7 +107,7 @@ impl World {
         Self::of_level(level::LATEST)
     }
 
-    /// A world whose managers understand the log up to this level.
+    /// A simulated cluster whose managers support this feature level.
     pub fn of_level(level: u32) -> Self {
         let now = Timestamp(1_000_000);
         let mut world = Self {
@@ -147,8 +147,8 @@ impl World {
         Ok(applied)
     }
 
-    /// Checks that nodes miss nothing if only affected ones are notified, and only of differences, whether
-    /// these lead from each state to the next or to a later one.
+    /// Checks that nodes miss nothing when only the affected ones receive deltas, whether each delta covers one state
+    /// change or several.
     fn check_told(&mut self, before: &State, applied: &Applied) {
         let affected = affected_nodes::between(before, &self.state);
         for id in self.machines.keys() {
@@ -174,7 +174,7 @@ impl World {
         self.join_at(level::LATEST, hostname, role, capacity)
     }
 
-    /// Adds a node whose program has this level.
+    /// Adds a node whose binary has this feature level.
     pub fn join_at(
         &mut self,
         level: u32,
@@ -209,14 +209,14 @@ impl World {
         Ok(id)
     }
 
-    /// Restarts the only manager with a program of this level.
+    /// Restarts the only manager with a binary of this feature level.
     pub fn upgrade(&mut self, level: u32) {
         let id = self.node_named(FOUNDER);
         let description = Description { level, ..Description::default() };
         self.boot(id, FOUNDER, "10.9.0.1:2377", description);
     }
 
-    /// Restarts a worker's daemon with the latest program.
+    /// Restarts a worker's daemon with the latest binary.
     pub fn upgrade_worker(&mut self, id: NodeId) {
         self.machine(id).level = level::LATEST;
         self.restart_daemon(id);
@@ -274,7 +274,7 @@ impl World {
         node.unwrap_or_else(|| panic!("no node {hostname}")).id
     }
 
-    /// Cuts a node off, or reconnects it.
+    /// Disconnects or reconnects a node.
     pub fn hear(&mut self, id: NodeId, heartbeats: bool) {
         let node = self.state.node(id).cloned();
         let machine = self.machines.get_mut(&id).expect("a machine");
@@ -297,7 +297,7 @@ impl World {
         }
     }
 
-    /// Turns a machine off, which ends its containers.
+    /// Powers off a machine, which kills its containers.
     pub fn power_off(&mut self, id: NodeId) {
         let machine = self.machines.get_mut(&id).expect("a machine");
         for seen in machine.containers.values_mut() {
@@ -330,7 +330,7 @@ impl World {
         self.due = self.now;
     }
 
-    /// Ends a container by itself.
+    /// Makes a container exit on its own.
     pub fn exit(&mut self, task: TaskId, code: i32) {
         self.find(task, &Observation::Ended { exit_code: Some(code), error: String::new() });
     }
@@ -466,7 +466,7 @@ impl World {
         }
     }
 
-    /// Lets each node rearrange its copies, and continue the tasks that waited for that.
+    /// Lets each node reconcile its volume copies, and resumes the tasks that were waiting for that.
     fn keep_volumes(&mut self) {
         let now = self.now;
         for id in self.machines.keys().copied().collect::<Vec<_>>() {

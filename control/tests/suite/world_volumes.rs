@@ -1,4 +1,4 @@
-//! The volumes of the simulated cluster. Each task writes a row when it starts and when it ends; the world records
+//! The volumes of the simulated cluster. Each task writes a row when it starts and when it exits; the simulator records
 //! every task that starts without the rows of its predecessors.
 
 use crate::disk::Rows;
@@ -22,7 +22,7 @@ pub struct Contents {
 pub struct Loss {
     pub volume: String,
     pub rows: usize,
-    /// Whether `rswarm status` said so at that time.
+    /// Whether `rswarm status` reported the loss at that time.
     pub is_reported: bool,
 }
 

@@ -32,7 +32,7 @@ fn job(name: &str, deadline: Duration) -> ServiceSpec {
     ServiceSpec { mode, ..once(name) }
 }
 
-/// Lets time pass in which all nodes are heard.
+/// Advances time while all nodes send heartbeats.
 fn pass(testbed: &mut Testbed, seconds: u64) {
     testbed.pass(Duration::from_secs(seconds));
     for node in testbed.state.nodes() {
@@ -46,7 +46,7 @@ fn status(testbed: &Testbed, service: ServiceId) -> (Stage, String) {
     (status.stage, status.reason)
 }
 
-/// Runs turns until nothing is left to do, and returns the number of a service's tasks.
+/// Runs reconcile passes until nothing is left to do, and returns the number of a service's tasks.
 fn count(testbed: &mut Testbed, service: ServiceId) -> usize {
     while !testbed.tick().changes.is_empty() {}
     testbed.tasks(service).len()
