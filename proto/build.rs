@@ -1,5 +1,5 @@
-//! Generates Rust from the `.proto` files, without `protoc`, and a list of all their fields, with which a
-//! test checks that none ever changes.
+//! Generates Rust from the `.proto` files without `protoc`. Also lists all their fields, so that a test can check that
+//! none ever changes.
 
 use std::fmt::Write;
 

@@ -1,4 +1,4 @@
-//! The options of `init` and `update` that choose the addresses of networks.
+//! The address pool options of `init` and `update`.
 
 use crate::pb;
 use rswarm_control::model::Subnet;

@@ -88,7 +88,7 @@ pub(super) fn secret(path: &Path) -> Result<String> {
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// Writes to a temporary file, and renames it when all of it is on disk.
+/// Writes to a temporary file, and renames it once it is fully on disk.
 async fn write(
     stream: &mut tonic::Streaming<pb::BackupChunk>,
     path: &Path,

@@ -13,7 +13,7 @@ use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 use std::sync::PoisonError;
 
-/// The resources of the process that a command uses.
+/// The process-level resources that a command uses.
 pub struct Context {
     /// The daemon's socket.
     pub socket: PathBuf,
@@ -31,7 +31,7 @@ pub struct Context {
     pub width: usize,
     /// Builds the full command tree, for `completion`.
     pub program: fn() -> clap::Command,
-    /// Checks this machine in this process, for `doctor` without a daemon.
+    /// Runs the machine checks in-process, for `doctor` without a daemon.
     pub check_machine: CheckMachine,
 }
 
@@ -45,7 +45,7 @@ impl fmt::Debug for Context {
 }
 
 impl Context {
-    /// Standard output and standard error of this process.
+    /// Creates a context that writes to this process's standard output and standard error.
     pub fn of_process(
         socket: PathBuf,
         stale: bool,
@@ -58,7 +58,7 @@ impl Context {
         let width = rustix::termios::tcgetwinsize(io::stderr()).map_or(0, |size| usize::from(size.ws_col));
         let colors = live && !no_color;
         let stdout: Box<dyn Write> = Box::new(io::BufWriter::new(io::stdout()));
-        // A script that picks values with a Go template needs them as they are.
+        // A script that extracts values with a Go template needs them unescaped.
         let has_template = std::env::args_os().any(|arg| arg.to_string_lossy().contains("{{"));
         let is_script = has_template && !io::stdout().is_terminal();
         Self {

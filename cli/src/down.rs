@@ -38,7 +38,7 @@ impl Down {
         }
         let sets = client.control.list_sets(pb::ListSetsRequest::default()).await;
         let sets = sets.into_message()?.sets;
-        // The services may be gone already.
+        // The services may already have been removed.
         let names = match sets.into_iter().find(|set| set.owner == name) {
             Some(set) => {
                 let names = volumes::names(&mut client, &name, &set.services).await?;

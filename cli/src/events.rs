@@ -33,7 +33,7 @@ pub struct Events {
 const FILTERS: [&str; 10] =
     ["type", "event", "service", "node", "network", "secret", "config", "container", "task", "scope"];
 
-/// The types of events here, `swarm` among them, and those of Docker that never occur here.
+/// The event types that rswarm emits, including `swarm`, and Docker's types that it never emits.
 const TYPES: [&str; 13] = [
     "config",
     "container",
@@ -92,7 +92,7 @@ impl Events {
     }
 }
 
-/// Attributes with Docker's names. Those of tasks are named as for the containers of a Docker service.
+/// The event's attributes under Docker's names. Tasks use the same names as the containers of a Docker service.
 fn attributes(event: &pb::Event) -> Vec<(String, String)> {
     let mut all: Vec<(String, String)> =
         event.attributes.iter().map(|attribute| (attribute.name.clone(), attribute.value.clone())).collect();

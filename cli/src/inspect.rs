@@ -65,7 +65,7 @@ async fn find(client: &mut Client, only: Option<Kind>, name: &str) -> Result<Val
         match kind.find(client, name).await {
             Ok(Some(found)) if found.is_exact => return Ok(found.view),
             Ok(found) => prefix_match = prefix_match.or(found),
-            // Without a cluster there still are images and volumes.
+            // Images and volumes exist even without a cluster.
             Err(error) if is_about_kind(&error) => first_error = first_error.or(Some(error)),
             Err(error) => return Err(error),
         }
@@ -77,7 +77,7 @@ async fn find(client: &mut Client, only: Option<Kind>, name: &str) -> Result<Val
     }
 }
 
-/// Whether objects of other kinds can still be looked for after this error.
+/// Whether the search can continue with other object kinds after this error.
 fn is_about_kind(error: &anyhow::Error) -> bool {
     let code = error.downcast_ref::<Error>().map(|error| error.code);
     matches!(code, Some(Code::InvalidArgument | Code::FailedPrecondition | Code::Unimplemented))
@@ -159,7 +159,7 @@ impl Kind {
     }
 }
 
-/// A task with its service and its networks, as far as they still exist.
+/// A task with its service and networks, if they still exist.
 async fn of_task(client: &mut Client, of: &Task) -> Result<Value> {
     let owner = client.services(&[of.service.to_string()]).await.ok();
     let owner = owner.and_then(|response| response.services.into_iter().next());

@@ -1,8 +1,8 @@
 //! The command line: one file for each command, with its arguments, its type and its `run`.
 //!
-//! Arguments go in; text, JSON and an exit code come out. Results go to a writer, so that tests can read them.
-//! Deliberately absent are the daemon and the benchmarks: the binary in `node/` has commands of its own for them,
-//! and puts all commands together.
+//! Commands take arguments and produce text, JSON and an exit code. Results go to a writer, so that tests can read
+//! them. The daemon and the benchmarks are deliberately absent: the binary in `node/` defines their commands and
+//! assembles the full command tree.
 
 #[macro_use]
 mod group;
@@ -178,7 +178,7 @@ impl Command {
 
     /// Runs the command.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        // Each command's future has a box of its own, so that this one does not contain the code of all.
+        // Box each command's future, so that this future does not inline the code of all commands.
         let future: LocalBoxFuture<'_, Result<()>> = match self {
             Self::Init(command) => Box::pin(command.run(cx)),
             Self::Join(command) => Box::pin(command.run(cx)),
@@ -241,7 +241,7 @@ pub fn author() -> String {
     format!("{user}@{}", rustix::system::uname().nodename().to_string_lossy())
 }
 
-/// The name of a user whose environment has none. Only that of root is known without the C library's modules.
+/// The username to use if the environment has none. Only root's is known without the C library's NSS modules.
 fn user_name(id: Uid) -> String {
     if id.is_root() { "root".into() } else { id.to_string() }
 }
@@ -282,11 +282,11 @@ pub fn run_without_daemon(run: impl FnOnce(&mut StdoutLock<'static>) -> Result<E
     })
 }
 
-/// Whether the error is only that the reader of the output has closed it.
+/// Whether the error only means that the reader closed the output pipe.
 fn is_broken_pipe(error: &anyhow::Error) -> bool {
     let kind = |cause: &(dyn std::error::Error + 'static)| match cause.downcast_ref::<std::io::Error>() {
         Some(error) => Some(error.kind()),
-        // An error of serde_json does not name the one below it as its source.
+        // `serde_json` errors do not expose the underlying I/O error as their source.
         None => cause.downcast_ref::<serde_json::Error>()?.io_error_kind(),
     };
     error.chain().any(|cause| kind(cause) == Some(std::io::ErrorKind::BrokenPipe))

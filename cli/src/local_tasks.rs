@@ -13,7 +13,7 @@ pub(crate) fn is_without_leader(status: &Status) -> bool {
     status.code() == Code::Unavailable || Reason::of(status) == Some(Reason::NotManager)
 }
 
-/// The id of the running task of this node that `text` names.
+/// The ID of the running task on this node that matches `text`.
 pub(crate) async fn running_task(client: &mut Client, text: &str) -> Option<String> {
     let listed = client.containers.list_containers(pb::ListContainersRequest::default()).await.ok()?;
     let running = listed.into_inner().containers.into_iter();
@@ -22,7 +22,7 @@ pub(crate) async fn running_task(client: &mut Client, text: &str) -> Option<Stri
     named(&running, text).into_iter().max_by_key(|one| one.created_at_ms).map(|one| one.task.clone())
 }
 
-/// The log lines of this node's tasks of the service or task in the request; `None` if it has none.
+/// The log lines of the requested service or task on this node; `None` if no such task is on this node.
 pub(crate) async fn logs(
     client: &mut Client,
     request: &pb::LogsRequest,

@@ -12,7 +12,7 @@ const ANSWER_MAX: u64 = 64 << 10;
 /// Prompts on the terminal. Secret input is not echoed.
 ///
 /// # Errors
-/// Without a terminal, with the advice `hint`.
+/// If there is no terminal; the error includes `hint` as advice.
 pub fn ask(cx: &mut Context, question: &str, secret: bool, hint: &str) -> Result<String> {
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {

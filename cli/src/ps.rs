@@ -42,7 +42,7 @@ pub const LISTING: Listing = Listing {
           state: {{.State}}\nstatus: {{.Status}}\nnames: {{.Names}}\nports: {{.Ports}}\n",
 };
 
-/// The length at which commands are cut by default, in characters.
+/// The default length at which commands are truncated, in characters.
 const COMMAND_CHARS: usize = 20;
 
 impl Ps {
@@ -107,7 +107,7 @@ impl Ps {
             .with("Status", status(task, now_ms))
     }
 
-    /// The command in quotes, if the service has one; that of the image is known to its node only.
+    /// The quoted command, if the service sets one. Only the task's node knows the image's default command.
     fn command(&self, entrypoint: &[String], args: &[String]) -> String {
         let command = [entrypoint, args].concat().join(" ");
         match command.chars().count() {
@@ -118,7 +118,7 @@ impl Ps {
     }
 }
 
-/// The labels of the spec, and those by which scripts for Docker find the containers of a service.
+/// The spec's labels, plus those that Docker scripts use to find a service's containers.
 fn labels(task: &Task) -> Labels {
     let container = task.spec.containers.first();
     let mut labels = container.map(|container| container.labels.clone()).unwrap_or_default();

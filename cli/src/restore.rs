@@ -63,7 +63,7 @@ impl Restore {
         };
         let mut client = cx.client().await?;
         let (sender, chunks) = mpsc::channel(4);
-        // The file is read in a thread that is not waited for, because a read from a pipe may never return.
+        // The reader thread is not joined, because a read from a pipe may never return.
         let feeder =
             std::thread::spawn(move || feed(settings, Cursor::new(head.bytes).chain(input), &sender));
         let restored = client.local.restore(ReceiverStream::new(chunks)).await;
@@ -73,7 +73,7 @@ impl Restore {
         let response = match restored {
             Ok(response) => response.into_inner(),
             Err(status) => {
-                // An error while reading comes first, because the daemon only saw the file end early.
+                // A read error takes precedence, because the daemon only saw a truncated file.
                 if feeder.is_finished()
                     && let Ok(Err(error)) = feeder.join()
                 {

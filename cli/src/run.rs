@@ -52,7 +52,7 @@ pub struct Run {
     what: SpecOptions,
 }
 
-/// Accepts the names that options of services have in `docker run`.
+/// Adds the `docker run` names of service options as aliases.
 fn as_in_docker(arg: Arg) -> Arg {
     match arg.get_long() {
         Some("dns-option") => arg.alias("dns-opt"),
@@ -67,7 +67,7 @@ fn as_in_docker(arg: Arg) -> Arg {
     }
 }
 
-/// Hides and rejects the options of `service create` about the number of tasks and their replacement.
+/// Hides and rejects the `service create` options that control replicas and task replacement.
 fn for_services_only(arg: Arg) -> Arg {
     const SERVICES_ONLY: &str = "this option only applies to services; see `rswarm service create`";
     const GROUPS: [&str; 3] = ["update_", "rollback_", "restart_"];

@@ -1,5 +1,4 @@
-//! Starts this machine's daemon if none runs: as a systemd unit where that is possible, and in the background
-//! otherwise.
+//! Starts this machine's daemon if it is not running: as a systemd unit if possible, and otherwise in the background.
 
 mod unit;
 
@@ -188,7 +187,7 @@ fn wait(
     }
 }
 
-/// An error message if the disk of `dir` is full, because the daemon could not write its own to the log.
+/// An error message if the disk of `dir` is full, because the daemon could not have logged that error itself.
 fn full_disk(dir: &Path) -> Option<String> {
     const FREE_BYTES_MIN: u64 = 64 << 10;
     let stats = rustix::fs::statvfs(dir).ok()?;

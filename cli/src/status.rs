@@ -304,7 +304,7 @@ fn local_tasks(tasks: &pb::LocalTasks) -> Value {
     Struct::new("tasks").with("Running", tasks.running).with("Stopped", tasks.stopped.as_slice()).into()
 }
 
-/// The membership of this node under the names that `docker info` has for it.
+/// This node's membership, with the field names of `docker info`.
 fn docker_swarm_info(status: &pb::StatusResponse) -> Struct {
     let is_manager =
         status.role() == pb::Role::Manager && status.state() == pb::status_response::State::Active;

@@ -104,7 +104,7 @@ impl ProjectOptions {
             opened => opened?,
         };
         let declared = source.read(name)?;
-        // A rejected key does not matter here, but files that cannot be read may name any volume.
+        // A rejected key does not matter here, but an unreadable file could declare any volume.
         if declared.name.is_none() {
             source.print_diagnostics(cx, &declared.diagnostics)?;
         }

@@ -9,7 +9,7 @@ use rswarm_formats::docker::huge_pages;
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;
 
-/// The columns of the list of nodes for which the sizes of files are measured.
+/// The node list columns that require measuring disk usage.
 const OF_FILES: [&str; 3] = ["ImagesDisk", "VolumesDisk", "ContainersDisk"];
 /// The filesystem to show where only one fits.
 const MAIN_DISK: &str = "images";
@@ -19,7 +19,7 @@ const UNKNOWN: &str = "--";
 /// Resource usage by node ID.
 #[derive(Debug, Default)]
 pub struct Usages {
-    /// The reservations of tasks that have not ended.
+    /// The reservations of tasks that have not exited.
     reserved: BTreeMap<String, Resources>,
     measured: BTreeMap<String, pb::NodeUsage>,
 }
@@ -34,7 +34,7 @@ pub fn names<'a>(format: Option<&str>, fields: impl IntoIterator<Item = &'a str>
     fields.into_iter().any(names)
 }
 
-/// Whether a list in this format needs the sizes of files.
+/// Whether a list in this format needs disk usage.
 pub fn of_files(format: Option<&str>) -> bool {
     format == Some("json") || names(format, OF_FILES)
 }
@@ -210,7 +210,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::view::samples;
 
-    /// The use of the first node, and for the second the reason why it is unknown.
+    /// The usage of the first node, and for the second the reason why it is unknown.
     pub fn sample() -> Usages {
         let used = |nano_cpus, memory_bytes, pids| Some(pb::Used { nano_cpus, memory_bytes, pids });
         let disk = |of: &str, used_bytes| pb::DiskUse {

@@ -25,7 +25,7 @@ pub struct Why {
     no_trunc: bool,
 }
 
-/// The length at which reasons are cut by default, in characters.
+/// The default length at which reasons are truncated, in characters.
 const REASON_CHARS: usize = 60;
 
 impl Why {

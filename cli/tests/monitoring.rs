@@ -1,5 +1,5 @@
-//! The alerts and the dashboard of the built-in stack `monitoring`, against the metrics that nodes give. Prometheus'
-//! own `promtool` judges them where it is installed, and so it does the questions of other people's dashboards.
+//! Tests the alerts and the dashboard of the built-in `monitoring` stack against the metrics that nodes export. If
+//! Prometheus's `promtool` is installed, it evaluates them, along with queries from third-party dashboards.
 
 mod dashboards;
 
@@ -13,7 +13,7 @@ const METRICS: &str = include_str!("../../metrics/src/small_cluster.prom");
 const DASHBOARD: &str = include_str!("../src/stack/builtin/monitoring/cluster.json");
 const RULES: &str = include_str!("../src/stack/builtin/monitoring/rules.yml");
 
-/// Series with their values when all is wrong, and when all is well.
+/// Series with their values when everything is failing, and when everything is healthy.
 const SERIES: [(&str, u32, u32); 12] = [
     (r#"rswarm_raft_leader{instance="a"}"#, 0, 1),
     (r#"rswarm_node_up{instance="a", node="two", node_id="n2"}"#, 0, 1),
@@ -45,13 +45,13 @@ fn queries() -> Vec<(String, String)> {
     queries.collect()
 }
 
-/// The words of queries that may be names of metrics or labels.
+/// The tokens in queries that may be metric or label names.
 fn names(text: &str) -> BTreeSet<&str> {
     let words = text.split(|c: char| c != '_' && !c.is_ascii_alphanumeric());
     words.filter(|word| word.contains('_') && !word.starts_with('_')).collect()
 }
 
-/// The output of `promtool test rules` for these series and queries; nothing if it is not installed.
+/// The output of `promtool test rules` for these series and queries; `None` if it is not installed.
 fn judged(series: &Json, queries: &Json) -> Option<String> {
     let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/stack/builtin/monitoring/rules.yml");
     let directory = tempfile::tempdir().expect("a directory");
@@ -109,7 +109,7 @@ fn small_cluster() -> Json {
     series.collect()
 }
 
-/// The expectation that a query finds some series, or none.
+/// The expectation that a query returns some series, or none.
 fn finds(query: &str, some: bool) -> Json {
     let samples = if some { json!([{ "labels": "{}", "value": 1 }]) } else { json!([]) };
     expected(&format!("count({query}) > bool 0"), &samples)

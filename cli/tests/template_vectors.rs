@@ -1,4 +1,4 @@
-//! The templates of `--format` against recorded results, see `tests/data/go-template-vectors.json`.
+//! Tests `--format` templates against the recorded results in `tests/data/go-template-vectors.json`.
 
 use rswarm_cli::output::inspect;
 use rswarm_cli::output::listing::Options;
@@ -9,7 +9,7 @@ use rswarm_cli::{NODES, SERVICES};
 use serde_json::Value as Json;
 
 /// Converts recorded JSON to a value, with what JSON cannot express: which objects are maps, which fields
-/// exist but are empty, and which texts are times.
+/// exist but are empty, and which strings are timestamps.
 fn value(path: &str, json: &Json) -> Value {
     match json {
         Json::Null => Value::Nil,

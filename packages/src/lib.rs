@@ -1,6 +1,6 @@
-//! The Debian package and the tarball of one built program.
+//! Builds the Debian package and the tarball from a compiled binary.
 //!
-//! Both hold the program, its systemd unit and the shells' completions, and are the same for the same program.
+//! Both contain the binary, its systemd unit and the shell completions, and are reproducible for the same binary.
 
 use anyhow::{Context, Result, ensure};
 use flate2::Compression;
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const UNIT: &str = include_str!("../../node/systemd/rswarm.service");
-/// The program's path in the unit, which is also that of the tarball.
+/// The binary's path in the unit, which is also where the tarball installs it.
 const LOCAL: &str = "/usr/local/bin/rswarm";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -31,10 +31,10 @@ struct Installed {
     bytes: Vec<u8>,
 }
 
-/// Makes both packages of `program` in `folder`.
+/// Builds both packages of `program` in `folder`.
 ///
 /// # Errors
-/// If the program cannot be run, which writes its completions, or a file cannot be written.
+/// If the binary cannot be run to generate its completions, or a file cannot be written.
 pub fn make(program: &Path, folder: &Path) -> Result<Packages> {
     fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
     let packages = Packages {
@@ -53,7 +53,7 @@ fn write(path: &Path, fill: impl FnOnce(&mut File) -> io::Result<()>) -> Result<
     done.with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Debian's name of this architecture.
+/// Debian's name for this architecture.
 fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -83,7 +83,7 @@ fn completion(program: &Path, shell: &str) -> Result<Vec<u8>> {
     Ok(output.stdout)
 }
 
-/// Writes a compressed tar of these files and their folders, owned by root, without times.
+/// Writes a compressed tar archive of these files and their directories, owned by root, without timestamps.
 fn archive<W: Write>(files: &[Installed], to: W) -> io::Result<W> {
     let mut tar = tar::Builder::new(GzEncoder::new(to, Compression::default()));
     let mut folders: Vec<PathBuf> =
@@ -100,7 +100,7 @@ fn archive<W: Write>(files: &[Installed], to: W) -> io::Result<W> {
         header.set_mtime(0);
         header
     };
-    // The first folder is the root itself, which is there.
+    // The first directory is the root itself, which already exists.
     for folder in folders.iter().filter(|folder| folder.as_os_str() != "") {
         tar.append_data(
             &mut header(tar::EntryType::Directory, 0o755, 0),

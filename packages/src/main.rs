@@ -1,4 +1,4 @@
-//! `cargo run -p rswarm-packages`: builds the program, and makes its packages in `target/packages`.
+//! `cargo run -p rswarm-packages`: builds the binary and writes its packages to `target/packages`.
 
 use anyhow::{Context, Result, ensure};
 use std::env;
@@ -14,7 +14,7 @@ fn main() -> Result<()> {
         .status()
         .context("cannot run cargo")?;
     ensure!(built.success(), "rswarm does not build");
-    // This program was built for the same target, two folders below the one of all builds.
+    // This tool was built for the same target, two levels below Cargo's target directory.
     let own = env::current_exe().context("cannot find this program")?;
     let target = own.ancestors().nth(2).context("the target has a folder")?;
     let packages = rswarm_packages::make(&target.join("release/rswarm"), &target.join("packages"))?;

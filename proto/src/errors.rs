@@ -35,7 +35,7 @@ impl Reason {
         })
     }
 
-    /// The code and the message's prefix. Versions up to level 6 send and recognize only the prefix, so it cannot change.
+    /// The code and message prefix. Up to feature level 6, only the prefix is sent and recognized, so it cannot change.
     fn wire_form(self) -> (&'static str, &'static str) {
         match self {
             Self::NoCluster => ("no-cluster", "this node is not part of a cluster"),

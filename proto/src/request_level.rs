@@ -18,8 +18,8 @@ pub fn is_plan(path: &str) -> bool {
     PLANS.contains(&path)
 }
 
-/// The level that the call with this path and body needs. An invalid request needs none, because the leader explains
-/// what is wrong with it.
+/// The feature level that the call with this path and body needs. An invalid request needs none, because the leader
+/// explains what is wrong with it.
 pub fn of_call(path: &str, body: &[u8]) -> u32 {
     let is_plain = body.first() == Some(&0);
     let message = body.get(PREFIX..).filter(|_| is_plain).unwrap_or_default();
@@ -86,7 +86,7 @@ fn of_message(path: &str, message: &[u8]) -> Option<u32> {
         // Daemons reject the other requests if they do not support them.
         _ => return None,
     };
-    // A spelling has no effect on tasks, so an older leader may drop it.
+    // `spelling` has no effect on tasks, so an older leader may drop it.
     Some(level::of_spec(&ServiceSpec::try_from(pb::ServiceSpec { spelling: None, ..spec }).ok()?))
 }
 
@@ -109,7 +109,7 @@ mod tests {
         [vec![0; PREFIX], message.encode_to_vec()].concat()
     }
 
-    /// The levels of all calls that contain this spec.
+    /// The feature levels of all calls that contain this spec.
     fn levels(spec: &ServiceSpec) -> [u32; 4] {
         let create = pb::CreateServiceRequest { spec: Some(spec.into()), ..Default::default() };
         let update = pb::UpdateServiceRequest { spec: Some(spec.into()), ..Default::default() };

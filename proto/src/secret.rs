@@ -1,4 +1,4 @@
-//! Random secrets, and their form as text.
+//! Random secrets, and their text encoding.
 
 /// `N` random bytes from the kernel.
 pub fn random<const N: usize>() -> [u8; N] {

@@ -4,7 +4,7 @@ use crate::v1 as pb;
 use pb::upload_batch::Chunk;
 use std::io::{self, Read};
 
-/// The size from which a message is sent, in bytes.
+/// The size in bytes at which a batch is sent.
 const BATCH_BYTES: usize = 256 << 10;
 
 /// Collects small blobs in one message, and splits large ones.

@@ -8,6 +8,6 @@
 pub const CONNECTION_BYTES: u32 = 1 << 30;
 /// The window of a stream on the daemon's socket, in bytes.
 pub const LOCAL_STREAM_BYTES: u32 = 128 << 10;
-/// The largest frame that a node accepts in responses, in bytes. With the default of 16 KiB, each frame of a bulk transfer
-/// costs a system call.
+/// The largest frame that a node accepts in responses, in bytes. With the default of 16 KiB, each frame of a bulk
+/// transfer costs a system call.
 pub const FRAME_BYTES: u32 = 256 << 10;

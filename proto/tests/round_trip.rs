@@ -1,4 +1,4 @@
-//! Every value of the model survives encoding and decoding, and arbitrary bytes are refused without a panic.
+//! Every value of the model survives encoding and decoding, and arbitrary bytes are rejected without a panic.
 
 mod forms;
 mod hostile;

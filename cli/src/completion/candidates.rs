@@ -78,7 +78,7 @@ fn expected(root: &Command, args: &[OsString]) -> Option<String> {
             continue;
         }
         match command.find_subcommand(&*word) {
-            // The nodes of a lab are not those of this node's cluster.
+            // Lab nodes do not belong to this node's cluster.
             Some(lab) if lab.get_name() == "lab" => return None,
             Some(next) => (command, position) = (next, 0),
             None => position += 1,

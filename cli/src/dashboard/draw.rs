@@ -7,10 +7,10 @@ use crate::output::units::rough;
 use crate::view_model::{DisplayStatus, Snapshot};
 use std::time::Duration;
 
-/// Lines that are not rows: the cluster, the lists, the columns, and the last line.
+/// The number of lines around the rows: the cluster status, the tabs, the column headers and the footer.
 pub(super) const FRAME: usize = 4;
 
-/// How a line looks.
+/// The style of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Style {
     Plain,
@@ -46,10 +46,10 @@ pub(super) fn draw(
         }
         None => {
             let selected = state.selected_index(rows);
-            // Only what is near the selection has to be aligned.
+            // Only the rows near the selection need to be aligned.
             let first = (selected + 1).saturating_sub(available);
             let visible = &rows[first.min(rows.len())..(first + available).min(rows.len())];
-            // Errors of tasks may contain anything.
+            // Task errors may contain arbitrary characters.
             let is_unsafe = |next: char| next.is_control() && next != '\t';
             let row = |row: &Row| format!("\n{} {}", sign(row.mood), row.text.replace(is_unsafe, " "));
             let table: String = visible.iter().map(row).collect();
@@ -95,7 +95,7 @@ fn header(snapshot: &Snapshot, now_ms: u64) -> (String, DisplayStatus) {
     (format!("{} {text}", sign(mood)), mood)
 }
 
-/// The lists with their keys. The present one is in brackets.
+/// The tab bar: each list with its key. The current one is in brackets.
 fn tabs(state: &State) -> String {
     let tab = |(number, list): (usize, &List)| match *list == state.list {
         true => format!("[{number} {}]", list.name()),

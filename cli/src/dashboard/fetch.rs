@@ -42,7 +42,7 @@ pub(super) async fn watch_snapshots(mut client: Client, ages: Ages, sender: watc
 /// Fetches one text at a time.
 pub(super) struct Fetch {
     client: Client,
-    /// The text that is being fetched. Each has a channel of its own, so that it never gets lines of an earlier one.
+    /// The fetch in progress. Each fetch has its own channel, so it never receives lines from an earlier one.
     running: Option<(JoinHandle<()>, mpsc::Receiver<Vec<String>>)>,
 }
 
@@ -61,7 +61,7 @@ impl Fetch {
         std::future::pending().await
     }
 
-    /// Fetches the reason for the state of an object.
+    /// Fetches the explanation of an object's state.
     pub(super) fn explain(&mut self, kind: &str, id: String) {
         let (mut client, request) = (self.client.clone(), pb::WhyRequest { of: id, r#type: kind.to_owned() });
         self.start(|lines| async move {
@@ -111,7 +111,7 @@ impl Fetch {
             nodes.insert(id.to_owned());
             names.extend(snapshot.nodes.get(id).map(|node| (id.to_owned(), node.name.clone())));
         }
-        // A task may still wait for a node. Without any name, all nodes would be asked.
+        // A task may not have a node yet. An empty list of names would query all nodes.
         nodes.remove("");
         let mut client = self.client.clone();
         self.start(|lines| async move {

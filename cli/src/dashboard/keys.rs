@@ -1,4 +1,4 @@
-//! Keys, as a terminal sends them.
+//! Reads and decodes key presses from the terminal.
 
 use std::io::{self, Read as _};
 use std::thread;
@@ -21,8 +21,8 @@ pub(super) enum Key {
 }
 
 impl Key {
-    /// The line to which the key leads from the line `from`, if it is one for that. `last` is the last line there is, and
-    /// the screen shows `height` of them.
+    /// The line that this key moves to from the line `from`, if it is a navigation key. `last` is the last line, and
+    /// `height` is the number of visible lines.
     pub(super) fn moved(self, from: usize, last: usize, height: usize) -> Option<usize> {
         let to = match self {
             Self::Up | Self::Char('k') => from.saturating_sub(1),
@@ -52,7 +52,7 @@ const SEQUENCES: &[(&str, Key)] = &[
     ("\x1b[4~", Key::End),
 ];
 
-/// Sends each key that is pressed, until standard input ends.
+/// Sends each key press until standard input is closed.
 pub(super) fn listen() -> io::Result<mpsc::Receiver<Key>> {
     let (sender, receiver) = mpsc::channel(64);
     let listen = move || {
@@ -65,12 +65,12 @@ pub(super) fn listen() -> io::Result<mpsc::Receiver<Key>> {
             }
         }
     };
-    // Reading blocks, and would hold up the end of a runtime that waits for its own threads.
+    // Reads block, so on one of the runtime's own threads they would delay its shutdown.
     thread::Builder::new().name("keys".into()).spawn(listen)?;
     Ok(receiver)
 }
 
-/// The keys in what was read at once. Unknown ones are left out.
+/// Parses the keys from a single read, skipping unknown ones.
 fn parse(bytes: &[u8]) -> Vec<Key> {
     let text = String::from_utf8_lossy(bytes);
     let (mut rest, mut keys) = (&*text, Vec::new());

@@ -1,5 +1,5 @@
-//! `rswarm dashboard`: the problems, services, tasks, nodes and events of the cluster in a terminal, with reasons and
-//! logs.
+//! `rswarm dashboard`: a terminal UI for the cluster's problems, services, tasks, nodes and events, with explanations
+//! and logs.
 //!
 //! Keys change the UI state, and the screen is a function of that state and the same [`Snapshot`] that the web UI
 //! shows. The dashboard is read-only: every change to the cluster has its own command.

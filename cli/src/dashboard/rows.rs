@@ -44,20 +44,20 @@ impl List {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Row {
-    /// `service`, `task` or `node`; empty for everything that has no reasons and no tasks.
+    /// `service`, `task` or `node`; empty for objects that have no explanation and no tasks.
     pub(super) kind: &'static str,
     pub(super) id: String,
     pub(super) name: String,
     pub(super) mood: DisplayStatus,
     /// The columns, separated by tabs.
     pub(super) text: String,
-    /// Everything that is known about the row, if the screen may be too narrow for it; may be empty.
+    /// The row's full details, in case the screen is too narrow for them; may be empty.
     pub(super) whole: String,
-    /// The id of the task that had a task's slot before and failed; may be empty.
+    /// The ID of the failed task that previously had this task's slot; may be empty.
     pub(super) previous: String,
 }
 
-/// The rows of a list, the worst first. `within` is the id of the service or node whose tasks are wanted.
+/// The rows of a list, worst first. `within` is the ID of the service or node whose tasks to list.
 pub(super) fn rows(list: List, within: Option<&str>, snapshot: &Snapshot, now_ms: u64) -> Vec<Row> {
     let mut rows: Vec<Row> = match list {
         List::Problems => return problems(snapshot, now_ms),
@@ -76,7 +76,7 @@ fn order(a: &Row, b: &Row) -> Ordering {
     a.mood.cmp(&b.mood).then_with(|| natural(&a.name, &b.name)).then_with(|| a.id.cmp(&b.id))
 }
 
-/// How long something lasts; empty if that is unknown.
+/// The time elapsed since `since_ms`; empty if that is unknown.
 fn lasting(since_ms: u64, now_ms: u64) -> String {
     match since_ms {
         0 => String::new(),
@@ -106,11 +106,11 @@ fn problems(snapshot: &Snapshot, now_ms: u64) -> Vec<Row> {
             ..Row::default()
         }
     };
-    // They are sorted already.
+    // They are already sorted.
     snapshot.problems.iter().map(row).collect()
 }
 
-/// The kind of an object, if it has reasons or tasks.
+/// The kind of an object, if it has an explanation or tasks.
 fn kind(name: &str) -> &'static str {
     ["service", "task", "node"].into_iter().find(|kind| *kind == name).unwrap_or_default()
 }

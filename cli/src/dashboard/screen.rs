@@ -14,7 +14,7 @@ pub(super) struct Screen {
 }
 
 impl Screen {
-    /// Takes the terminal over. `None` if there is none.
+    /// Takes over the terminal. Returns `None` if there is no terminal.
     pub(super) fn enter(colors: bool) -> Option<Self> {
         let raw = Raw::enter()?;
         // Switch to the alternate screen, so that the previous content is restored on exit, and hide the cursor.
@@ -22,7 +22,7 @@ impl Screen {
         Some(Self { shown: Vec::new(), colors, _raw: raw })
     }
 
-    /// Forgets what is shown, because the terminal has another size.
+    /// Forgets the displayed lines after the terminal was resized.
     pub(super) fn clear(&mut self) {
         self.shown.clear();
         print("\x1b[2J");
@@ -51,7 +51,7 @@ fn print(text: &str) {
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }
 
-/// The text that makes a terminal with the lines `before` show `after`.
+/// The output that updates a terminal from the lines `before` to the lines `after`.
 fn changes(before: &[Line], after: &[Line], colors: bool) -> String {
     let mut text = String::new();
     for (index, line) in after.iter().enumerate().filter(|(index, line)| before.get(*index) != Some(*line)) {

@@ -1,4 +1,4 @@
-//! The state of the dashboard, and what each key does to it. The keys are those of k9s where they have a meaning here.
+//! The dashboard's state and key handling. Key bindings follow k9s where they apply.
 
 use super::keys::Key;
 use super::rows::{List, Row, rows};
@@ -22,7 +22,7 @@ q or ctrl-c  quit";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     None,
-    /// Fetch the reason for the state of an object of this kind, with this id.
+    /// Fetch the explanation for the object with this kind and ID.
     Explain(&'static str, String),
     /// Follow the output of the service or task with this id.
     Follow(String),
@@ -30,14 +30,14 @@ pub(super) enum Action {
     Measure(&'static str, String),
     /// Stop fetching.
     Stop,
-    /// End the dashboard.
+    /// Exit the dashboard.
     Quit,
 }
 
-/// A text that the user is typing.
+/// Text input in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Typing {
-    /// For the filter, which has it already.
+    /// The filter, which stores the typed text itself.
     Filter,
     /// The name of a list.
     Jump(String),
@@ -54,7 +54,7 @@ pub(super) struct State {
     pub(super) only_bad: bool,
     /// The selected row. While a row with this ID exists, the selection follows it.
     pub(super) selected: (usize, String),
-    /// A text in place of the list.
+    /// A text view that is shown instead of the list.
     pub(super) text: Option<Text>,
 }
 
@@ -120,11 +120,11 @@ impl State {
         Action::None
     }
 
-    /// Reacts to a key that is about the selected row.
+    /// Handles a key that acts on the selected row.
     fn act(&mut self, key: Key, row: &Row) -> Action {
         let Row { kind, id, name, whole, previous, .. } = row;
         match (key, *kind) {
-            // An event's object may be gone, but what happened to it is known.
+            // An event's object may no longer exist, but the event itself can still be shown.
             (Key::Enter, _) if self.list == List::Events => {
                 self.text = Some(Text::whole("Event", whole));
                 Action::None

@@ -12,30 +12,30 @@ pub(super) struct Text {
     /// Only lines with this text are shown.
     pub(super) filter: String,
     lines: VecDeque<String>,
-    /// The number of lines above the screen.
+    /// The number of lines scrolled off the top of the screen.
     top: usize,
-    /// Whether the end is shown, also when the text grows.
+    /// Whether the view follows the end of the text as it grows.
     follows: bool,
 }
 
 impl Text {
-    /// A text that is complete.
+    /// Creates a view of a complete text.
     pub(super) fn whole(title: &str, text: &str) -> Self {
         let lines = text.lines().map(plain).collect();
         Self { title: title.to_owned(), filter: String::new(), lines, top: 0, follows: false }
     }
 
-    /// A text that comes later, and is shown from its beginning.
+    /// Creates a view whose text arrives later and is shown from the top.
     pub(super) fn waiting(title: String) -> Self {
         Self::whole(&title, "")
     }
 
-    /// A text that grows, and whose end is shown.
+    /// Creates a view that follows the end of a growing text.
     pub(super) fn following(title: String) -> Self {
         Self { follows: true, ..Self::waiting(title) }
     }
 
-    /// The title, with what restricts the text.
+    /// The title, with the active filter.
     pub(super) fn heading(&self) -> String {
         match self.filter.as_str() {
             "" => self.title.clone(),
@@ -43,7 +43,7 @@ impl Text {
         }
     }
 
-    /// The lines that the filter finds.
+    /// The lines that match the filter.
     fn found(&self) -> impl DoubleEndedIterator<Item = &String> {
         let filter = self.filter.to_lowercase();
         self.lines.iter().filter(move |line| filter.is_empty() || line.to_lowercase().contains(&filter))
@@ -57,7 +57,7 @@ impl Text {
         self.top = self.top.saturating_sub(excess);
     }
 
-    /// The number of lines above the last screen. Long lines take several rows of it.
+    /// The scroll offset of the last page. Long lines wrap onto several rows.
     fn end(&self, (width, height): (usize, usize)) -> usize {
         let mut available = height;
         let last = self.found().rev().take_while(|line| {
@@ -70,17 +70,17 @@ impl Text {
         self.found().count().saturating_sub(last)
     }
 
-    /// Reacts to a key on a screen with this width and height.
+    /// Handles a key, given the screen's width and height.
     pub(super) fn press(&mut self, key: Key, size: (usize, usize)) {
         let end = self.end(size);
         let top = if self.follows { end } else { self.top };
         let Some(top) = key.moved(top, end, size.1) else { return };
         self.top = top;
-        // The end is followed again once it is reached.
+        // Scrolling to the end resumes following.
         self.follows = self.top == end && !matches!(key, Key::Up | Key::PageUp | Key::Home);
     }
 
-    /// The rows of a screen of this size. Long lines take several.
+    /// The visible rows for a screen of this size. Long lines wrap onto several.
     pub(super) fn rows(&self, width: usize, height: usize) -> Vec<String> {
         if self.follows {
             let mut last: Vec<&String> = self.found().rev().take(height).collect();
@@ -108,12 +108,12 @@ fn plain(line: &str) -> String {
     let (mut text, mut chars) = (String::new(), line.chars());
     while let Some(next) = chars.next() {
         match next {
-            // After `[` come parameters and one final letter, and after `]` a text with BEL or `ESC \` at its end.
+            // CSI (`[`) has parameters and one final letter; OSC (`]`) has a string that ends with BEL or `ESC \`.
             '\x1b' => match chars.next() {
                 Some('[') => {
                     chars.find(|next| ('@'..='~').contains(next));
                 }
-                // The arm's condition has read to the end of the text.
+                // The match guard has consumed the string up to its terminator.
                 Some(']') if chars.find(|next| next.is_control()) == Some('\x1b') => {
                     chars.next();
                 }

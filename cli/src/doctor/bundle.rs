@@ -18,7 +18,7 @@ use tokio::process::Command;
 const ENTRY_BYTES_MAX: usize = 4 << 20;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Commands of rswarm, by the name of their entry. Stale reads work without a leader.
+/// The rswarm commands to run, by archive entry name. Stale reads work without a leader.
 const RSWARM: [(&str, &[&str]); 8] = [
     ("version.txt", &["version"]),
     ("status.txt", &["status"]),
@@ -111,7 +111,7 @@ struct Masks(Vec<(Regex, &'static str)>);
 impl Masks {
     fn new() -> Result<Self> {
         let patterns = [
-            // The output of health and readiness checks: in JSON up to the end of its string, elsewhere of its line.
+            // Health and readiness check output: up to the end of the string in JSON, and of the line elsewhere.
             (
                 r#"(": ?"(?:[^"\\\n]|\\.)*?(?:unhealthy container|not healthy yet|not ready)): (?:[^"\\]|\\.)*"#,
                 "$1 (***)",

@@ -89,7 +89,7 @@ impl Import {
     }
 }
 
-/// The labels by which gateways use a certificate, and the cluster renews it.
+/// The labels that make gateways use a certificate and the cluster renew it.
 fn labels(host: &str) -> BTreeMap<String, String> {
     [(CERTIFICATE_LABEL, ""), (ACME_LABEL, host)]
         .map(|(key, value)| (key.to_owned(), value.to_owned()))

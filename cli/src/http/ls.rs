@@ -96,7 +96,7 @@ pub(super) fn certificate(certificate: &Certificate) -> String {
     }
 }
 
-/// The problem of a route, or else that of renewing its certificate.
+/// The route's problem, or else the error from renewing its certificate.
 fn problem(route: &pb::RouteStatus) -> String {
     let Some(failed) = route.certificate.as_ref().filter(|it| !it.failure.is_empty()) else {
         return route.problem.clone();

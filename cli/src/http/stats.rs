@@ -1,4 +1,4 @@
-//! `rswarm http stats`: requests, errors and latencies, as the gateways of all nodes have counted them.
+//! `rswarm http stats`: requests, errors and latencies, as counted by the gateways of all nodes.
 
 use crate::output::{Listing, Options, Struct, filter};
 use crate::{Client, Context, IntoMessage, pb};
@@ -48,7 +48,7 @@ struct Totals {
     latencies: BTreeMap<u32, u64>,
 }
 
-/// By service, and by the version of the tasks' spec.
+/// Totals by service and task spec version.
 type TotalsByRevision = BTreeMap<(String, u64), Totals>;
 
 impl Stats {
@@ -99,7 +99,7 @@ fn add(sums: &mut TotalsByRevision, http: pb::HttpCounts) {
     }
 }
 
-/// Leaves only what has been counted since `before`. A gateway that started meanwhile counts as new.
+/// Keeps only the counts since `before`. A gateway that started in the meantime is treated as new.
 fn subtract(sums: &mut TotalsByRevision, before: &TotalsByRevision) {
     for (key, sum) in sums.iter_mut() {
         let Some(before) = before.get(key).filter(|before| before.requests <= sum.requests) else { continue };

@@ -63,7 +63,7 @@ impl Update {
         Ok(())
     }
 
-    /// The new settings of routes; `None` if no option is about them.
+    /// The new route settings; `None` if no option changes them.
     fn change_routes(&self, http: Option<pb::HttpSettings>) -> Result<Option<pb::HttpSettings>> {
         if self.redirect_https.is_none() && self.response_timeout.or(self.idle_timeout).is_none() {
             return Ok(None);

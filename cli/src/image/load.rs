@@ -40,7 +40,7 @@ impl Load {
         let (sender, chunks) = tokio::sync::mpsc::channel(4);
         let feeder = tokio::spawn(feed(input, sender));
         let loaded = client.local.load_image(ReceiverStream::new(chunks)).await;
-        // An error while reading comes first, because the daemon only saw the archive end early.
+        // A read error takes precedence, because the daemon only saw a truncated archive.
         match loaded {
             Ok(loaded) => {
                 feeder.await.context("cannot read the archive")?.context("cannot read the archive")?;

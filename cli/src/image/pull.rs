@@ -34,7 +34,7 @@ impl Pull {
         let mut progress = cx.progress();
         let mut layers: Vec<pb::ImageProgress> = Vec::new();
         let mut last = None;
-        // Errors of the registry name the image themselves.
+        // Registry errors already name the image.
         while let Some(message) = stream.message().await.into_message()? {
             if !message.digest.is_empty() {
                 last = Some(message.clone());

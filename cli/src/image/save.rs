@@ -27,7 +27,7 @@ impl Save {
         let stream = cx.client().await?.local.save_images(request).await;
         let mut stream = stream.into_message().context("cannot save")?;
         let Some(path) = &self.output else { return copy(&mut stream, cx.out.raw()).await };
-        // An older archive of this name stays until the new one is complete.
+        // An existing archive of this name is kept until the new one is complete.
         let part = temp_path(path);
         let what = || format!("cannot write {}", path.display());
         let file = std::fs::File::create(&part).with_context(what)?;

@@ -37,7 +37,7 @@ impl FromStr for Target {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let invalid = || format!("invalid destination `{text}`: expected SERVICE:PORT or SERVICE:PORT/udp");
-        // The syntax of an allow list's entry, but the port is required.
+        // The same syntax as an allow list entry, but the port is required.
         let rswarm_control::model::Allow { from: service, port } = text.parse().map_err(|_| invalid())?;
         let (port, protocol) = port.ok_or_else(invalid)?;
         Ok(Self { service, port, protocol })
@@ -64,8 +64,8 @@ impl Can {
     }
 }
 
-/// The verdict on the network to which the service's name leads, the verdicts on others, and ways to allow the
-/// connection.
+/// Renders the verdict for the network on which the service's name resolves, the verdicts for other networks, and
+/// ways to allow the connection.
 fn render(
     from: &Service,
     to: &Service,

@@ -38,7 +38,7 @@ impl Doctor {
     }
 }
 
-/// The matrix of round trips, then that of throughput if it was measured, then the problems.
+/// Renders the round-trip time matrix, the throughput matrix if it was measured, and the problems.
 fn render(report: &pb::DoctorReport) -> Result<String> {
     let mut problems = String::new();
     let mut measured = false;

@@ -34,7 +34,7 @@ impl Inspect {
         let tasks =
             client.tasks(pb::ListTasksRequest { nodes: ids.clone(), ..Default::default() }).await?.tasks;
         let whole = self.pretty || matches!(self.format.as_deref(), None | Some("json"));
-        // The leader asks the nodes for their usage, and with `--stale` there may be no leader.
+        // The leader collects the nodes' usage, and with `--stale` there may be no leader.
         let measured = match cx.stale.is_none() && (whole || usage::names(self.format.as_deref(), ["Usage"]))
         {
             true => {

@@ -105,7 +105,7 @@ fn render(
             && filter::any(filters, "availability", |is| {
                 availability_name(node.availability).eq_ignore_ascii_case(is)
             })
-            // Joining succeeds or fails at once.
+            // A join succeeds or fails immediately, so no membership is ever pending.
             && filter::any(filters, "membership", |is| is.eq_ignore_ascii_case("accepted"))
             && filter::labels(filters, "label", &node.labels)
             && filter::labels(filters, "node.label", &node.labels)

@@ -118,7 +118,7 @@ async fn all(client: &mut Client) -> Result<(Vec<Node>, pb::ListNodesResponse)> 
     Ok((nodes, response))
 }
 
-/// Gives nodes a role, one after another. A failure does not stop the others.
+/// Sets the role of each node in turn. A failure does not stop the others.
 async fn set_role(cx: &mut Context, nodes: &[String], role: pb::Role) -> Result<()> {
     let (done, already) = match role {
         pb::Role::Manager => ("promoted to a manager", "is already a manager"),

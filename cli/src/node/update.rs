@@ -11,7 +11,7 @@ use rswarm_proto::v1::planned_request::What;
 use std::io::Write as _;
 use std::time::Duration;
 
-/// How long a drain waits for the forecast of its effects.
+/// How long a drain waits for the dry run that previews its effects.
 const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Update a node

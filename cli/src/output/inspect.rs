@@ -14,7 +14,7 @@ pub fn dated(object: Value, age: Option<Age>) -> Value {
     object.with("Stale", stale).into()
 }
 
-/// The objects as JSON over several lines, or each filled into the template.
+/// Formats the objects as pretty-printed JSON, or renders each with the template.
 ///
 /// # Errors
 /// If the format is not a template, or refers to a field that does not exist.

@@ -35,8 +35,8 @@ pub struct Options {
 }
 
 impl Listing {
-    /// Prints the rows, each a structure of the columns, according to `options`. `id` is the column that is
-    /// printed if only ids are wanted.
+    /// Prints the rows according to `options`. Each row is a struct with one field per column. `id` is the column to
+    /// print with `--quiet`.
     ///
     /// # Errors
     /// If the format is not a template, or refers to a column that does not exist.

@@ -13,7 +13,7 @@ pub enum Color {
     Yellow,
 }
 
-/// Unicode noncharacters that stand for the colors and for their end, with the escape sequences that replace them.
+/// Unicode noncharacters that mark the colors and the color reset, with the escape sequences that replace them.
 const MARKS: [(char, &str); 4] =
     [('\u{fdd0}', "\x1b[31m"), ('\u{fdd1}', "\x1b[32m"), ('\u{fdd2}', "\x1b[33m"), ('\u{fdd3}', "\x1b[0m")];
 

@@ -15,7 +15,7 @@ pub fn parse_moment(text: &str, now_ms: u64) -> Result<u64, String> {
             .and_then(DateTime::from_timestamp_millis)
             .unwrap_or_default()
             .naive_utc();
-        // A time that a change to daylight saving time has skipped has no offset of its own.
+        // A local time that a daylight saving transition skips has no offset of its own.
         let offset = Local.offset_from_local_datetime(&wall).earliest();
         offset.unwrap_or_else(|| Local.offset_from_utc_datetime(&wall)).local_minus_utc()
     })

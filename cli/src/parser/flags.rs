@@ -3,7 +3,7 @@
 use clap::builder::TypedValueParser;
 use clap::{Arg, ArgAction, Command, value_parser};
 
-/// The program with an optional value for each flag. A flag without a value means the same as before.
+/// Gives each flag of the command an optional value. A flag without a value keeps its meaning.
 pub fn with_values(root: Command) -> Command {
     root.mut_args(with_value).mut_subcommands(with_values)
 }

@@ -34,7 +34,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
     ("Machine", &["login", "logout", "context", "daemon", "prepare-shutdown", "completion"]),
 ];
 
-/// Commands and examples of their use. The empty command is the program itself.
+/// Commands and usage examples. The empty command is `rswarm` itself.
 pub const EXAMPLES: &[(&str, &[&str])] = &[
     (
         "",
@@ -147,7 +147,7 @@ const INDENT: usize = 13;
 /// The width of the narrowest terminal.
 const WIDTH: usize = 80;
 
-/// The program with examples for each command, and with its commands in groups.
+/// Adds examples to each command, and groups the top-level commands.
 pub fn described(root: Command) -> Command {
     let root = with_examples(root, "");
     if !root.has_subcommands() {
@@ -175,7 +175,7 @@ fn examples(command: &Command, path: &str) -> Option<String> {
     Some(format!("{header}Examples:{header:#}{lines}"))
 }
 
-/// The help of the program itself.
+/// The top-level help.
 fn screen(root: &Command) -> String {
     let header = root.get_styles().get_header();
     let about = root.get_about().map(ToString::to_string).unwrap_or_default();
@@ -199,7 +199,7 @@ fn screen(root: &Command) -> String {
     )
 }
 
-/// Names with commas between, on as many lines as they need.
+/// Comma-separated names, wrapped onto as many lines as needed.
 fn wrapped(names: &[&str]) -> String {
     let (mut text, mut column) = (String::new(), INDENT);
     for (at, name) in names.iter().enumerate() {

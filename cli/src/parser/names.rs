@@ -45,7 +45,7 @@ pub const NAMES: &[(&str, &str)] = &[
     ("tag", "image tag"),
 ];
 
-/// The options with a value that `docker compose` has before its command.
+/// The options with a value that `docker compose` accepts before its subcommand.
 const COMPOSE_OPTIONS: [&str; 10] = [
     "--ansi",
     "--env-file",
@@ -59,7 +59,7 @@ const COMPOSE_OPTIONS: [&str; 10] = [
     "-p",
 ];
 
-/// Moves the options between `compose` and its command behind the command, if that has another name here.
+/// Moves options from between `compose` and its subcommand to after the subcommand, if that has another name here.
 fn move_compose_options(args: &mut [OsString], compose: usize) {
     let mut command = compose + 1;
     while let Some(option) = args.get(command).filter(|word| word.as_encoded_bytes().starts_with(b"-")) {

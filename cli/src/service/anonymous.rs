@@ -1,5 +1,5 @@
-//! Warnings about anonymous volumes whose files will be lost. Only the image says which those are, and each manager has
-//! the images of all services.
+//! Warnings about anonymous volumes whose files will be lost. Only the image declares those volumes, and each manager
+//! has the images of all services.
 
 use crate::{Client, Context, pb};
 use anyhow::Result;
@@ -49,7 +49,7 @@ fn keeps_volumes(service: &Service) -> bool {
     service.declaration.as_ref().is_some_and(|declaration| declaration.compose.is_some())
 }
 
-/// The services that exist. A warning is no reason for the command to fail.
+/// Those of the named services that exist. Errors are ignored, because a warning must not fail the command.
 async fn services(client: &mut Client, names: &[String]) -> Vec<Service> {
     let mut found = Vec::new();
     for name in names {

@@ -74,7 +74,7 @@ fn change(kind: ContentKind, files: &mut Vec<ContentFile>, removed: &[String], a
     }
 }
 
-/// Whether a file has the bytes of the secret or config with this name or id.
+/// Whether a file comes from the secret or config with this name or ID.
 fn is_of(file: &ContentFile, name: &str) -> bool {
     file.name == name || file.content.to_string() == name
 }
@@ -109,7 +109,7 @@ mod tests {
     use expect_test::expect;
     use rswarm_control::ContentId;
 
-    /// A file as the managers complete it.
+    /// A file with the fields that the managers fill in.
     fn file(text: &str, id: u64, version: u64) -> ContentFile {
         let file = content_file(text).expect(text);
         ContentFile { content: ContentId(id), version, payload: PayloadId(id), ..file }

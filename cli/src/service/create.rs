@@ -201,7 +201,7 @@ fn random_name() -> String {
         "badger", "curlew", "dunlin", "falcon", "grebe", "heron", "ibis", "jackdaw", "kestrel", "lark",
         "marten", "otter", "plover", "raven", "swift", "wren",
     ];
-    // The keys of the hasher are random in each process.
+    // The hasher's keys are randomized per process.
     let random = RandomState::new().hash_one(std::process::id());
     let pick = |shift: u32| ((random >> shift) % 16) as usize;
     format!("{}-{}-{:03x}", FIRST[pick(0)], SECOND[pick(8)], (random >> 16) & 0xfff)

@@ -187,7 +187,7 @@ fn render(plan: &pb::Rehearsal, volumes: &[String]) -> Result<String> {
     Ok(text)
 }
 
-/// A line for each task that does not stay as it is; empty if all stay.
+/// A line for each task that changes; empty if none does.
 pub fn moves(plan: &pb::Rehearsal) -> Result<String> {
     let mut rows = String::new();
     for placement in plan.places.iter().filter(|placement| placement.fate() != Fate::Stays) {
@@ -222,7 +222,7 @@ fn fate(placement: &Place) -> &'static str {
     }
 }
 
-/// The contents of a plan file: descriptions for people and tools, and the plan itself.
+/// The contents of a plan file: human-readable and machine-readable descriptions, and the plan itself.
 pub fn file(plan: &pb::Rehearsal) -> Value {
     let places = plan.places.iter().map(
         |placement| json!({ "name": placement.name, "now": placement.before, "then": placement.after, "what": fate(placement) }),

@@ -79,7 +79,7 @@ impl FromStr for Join {
 
 impl Join {
     /// Makes a service leave and join networks. For a network that it has already joined, only the aliases are
-    /// replaced. Returns warnings about networks that it was to leave, and had not joined.
+    /// replaced. Returns warnings about networks to leave that the service had not joined.
     pub async fn change(
         client: &mut Client,
         mut joined: Vec<Self>,
@@ -117,8 +117,8 @@ impl Join {
         Ok(unjoined)
     }
 
-    /// Makes a task leave and join its nodes' own network, and takes that out of the lists. Returns a warning if
-    /// the task was to leave it, and had not joined it.
+    /// Makes a task leave or join the host network, and removes that network from the lists. Returns a warning if
+    /// the task is to leave it but had not joined it.
     fn change_host(
         joined: &mut Vec<Self>,
         left: &mut Vec<String>,
@@ -141,8 +141,8 @@ impl Join {
     }
 }
 
-/// Whether an added port replaces this one of the spec. Ports without a chosen published port are compared by
-/// their targets.
+/// Whether an added port replaces this port of the spec. Ports without an explicit published port are compared by
+/// their target ports.
 pub fn replaces(added: &PortSpec, spec: &PortSpec) -> bool {
     (added.published, added.protocol) == (spec.published, spec.protocol)
         && (added.published.is_some() || added.target == spec.target)

@@ -36,7 +36,7 @@ fn parse(mut file: impl BufRead) -> Result<Vec<Env>> {
     Ok(variables)
 }
 
-/// The variable of a line; none if it is empty or a comment.
+/// Parses the variable on a line; `None` if the line is empty or a comment.
 fn variable(line: &[u8]) -> Result<Option<Env>> {
     let line = std::str::from_utf8(line).context("invalid UTF-8")?;
     let line = line.strip_suffix('\n').unwrap_or(line);

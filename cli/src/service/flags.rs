@@ -33,8 +33,8 @@ impl FromStr for Env {
 }
 
 impl Env {
-    /// The variable. Without a value, that of this process is used; `None` if this process has no such
-    /// variable.
+    /// Resolves the variable. Without a value, it is taken from this process's environment; `None` if it is not set
+    /// there.
     pub fn resolve(self) -> Option<EnvVar> {
         let value = self.value.or_else(|| std::env::var(&self.name).ok())?;
         Some(EnvVar { name: self.name, value })
@@ -98,7 +98,7 @@ pub enum ModeArg {
 }
 
 impl ModeArg {
-    /// The mode, with one task if it has a number of tasks.
+    /// The service mode, with one replica if the mode has a replica count.
     pub fn mode(self) -> Mode {
         match self {
             Self::Replicated => Mode::Replicated { replicas: 1 },

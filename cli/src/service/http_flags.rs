@@ -1,4 +1,4 @@
-//! The options of `service create` and `service update` for routes over HTTP.
+//! The HTTP route options of `service create` and `service update`.
 
 use super::removals::absent;
 use crate::Failure;
@@ -41,7 +41,7 @@ impl HttpOptions {
 }
 
 impl HttpChanges {
-    /// Warnings about routes and options that the service does not have, and about routes that an option does not reach.
+    /// Warnings about routes and options that the service does not have, and about routes that an option cannot affect.
     pub fn absent(&self, spec: &ServiceSpec) -> Vec<String> {
         let routes = &spec.endpoint.http;
         let mut warnings = absent("--http-rm", &self.http_rm, |removed| {
@@ -94,7 +94,7 @@ fn is_meant(given: &str, option: &str) -> bool {
     given == option || given == split(option).0
 }
 
-/// Whether a new option takes the place of another. Lists grow, and a header replaces its own value.
+/// Whether a new option replaces an old one. Repeatable options accumulate, and a header replaces the same header.
 fn replaces(new: &str, old: &str) -> bool {
     let header = |option: &str| option.split(':').next().unwrap_or_default().to_ascii_lowercase();
     match split(new).0 {

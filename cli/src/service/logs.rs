@@ -155,7 +155,7 @@ impl LogOptions {
     }
 }
 
-/// Joins the parts in which long lines arrive. Parts of different tasks and streams may alternate.
+/// Reassembles long lines that arrive in parts. Parts from different tasks and streams may be interleaved.
 #[derive(Default)]
 struct Parts {
     /// The first part of each unfinished line, and the text so far.

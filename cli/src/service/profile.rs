@@ -1,5 +1,4 @@
-//! `--init`, `--cap-add`, `--ulimit`, `--limit-pids`, …: the settings of single containers, with Docker's
-//! names.
+//! `--init`, `--cap-add`, `--ulimit`, `--limit-pids`, …: per-container options, with Docker's names.
 
 use super::flags::{edit, put};
 use super::removals::absent;
@@ -94,8 +93,7 @@ impl ContainerOptions {
             profile.domainname = name;
         }
         profile.userns = self.userns.unwrap_or(profile.userns);
-        // A capability that is added is no longer dropped, and the reverse. If both are asked for, it is
-        // dropped.
+        // Adding a capability removes it from the drop list, and vice versa. If both are requested, it is dropped.
         for name in self.cap_add.iter().map(|name| capability(name)) {
             profile.cap_drop.retain(|other| *other != name);
             put(&mut profile.cap_add, name);
@@ -288,7 +286,7 @@ impl ListChanges {
     }
 }
 
-/// Whether `named` is a line of `/etc/hosts`, or its name.
+/// Whether `named` matches this `/etc/hosts` entry, in full or by hostname.
 fn is_host(line: &(String, IpAddr), named: &str) -> bool {
     named == line.0 || short::host(named).as_ref() == Ok(line)
 }

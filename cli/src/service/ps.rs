@@ -68,7 +68,7 @@ const USAGE: Listing = Listing {
     raw: LISTING.raw,
 };
 
-/// The length at which errors are cut by default, in characters.
+/// The default length at which errors are truncated, in characters.
 const ERROR_CHARS: usize = 30;
 
 impl Ps {
@@ -124,7 +124,7 @@ struct NodeInfo {
     ports: HostPorts,
 }
 
-/// The ports that each service publishes on the nodes of its tasks only.
+/// The host-mode ports of each service, which are published only on the nodes of its tasks.
 pub type HostPorts = BTreeMap<ServiceId, String>;
 
 /// Finds the ports of the services to which running tasks belong.
@@ -237,7 +237,7 @@ fn row(task: &Task, name: &str, node: &str, is_lost: bool, now_ms: u64, no_trunc
         .with("Ports", "")
 }
 
-/// The desired state. A task that has ended never runs again, even if no other task replaces it.
+/// The desired state. A task that has exited never runs again, even if no other task replaces it.
 fn desired(task: &Task) -> &'static str {
     match task.desired {
         Desired::Running if !task.is_live() => "Shutdown",

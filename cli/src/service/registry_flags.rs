@@ -17,7 +17,7 @@ pub struct RegistryOptions {
 }
 
 impl RegistryOptions {
-    /// Stores the credentials for a service's images, if that is wanted.
+    /// Stores the credentials for a service's images in the cluster, if requested.
     pub async fn share(&self, cx: &mut Context, client: &mut Client, spec: &ServiceSpec) -> Result<()> {
         if self.with_registry_auth { share_logins(cx, client, [spec]).await } else { Ok(()) }
     }

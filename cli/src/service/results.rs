@@ -35,7 +35,7 @@ pub async fn finish(
     Ok(wait::release(client, (&owner, release), started, options).await?)
 }
 
-/// Names the services that a changed secret or config updates, and waits for them.
+/// Prints the services that a changed secret or config updates, and waits for them.
 pub async fn follow(
     cx: &mut Context,
     client: &mut Client,

@@ -111,7 +111,7 @@ impl Rollback {
     }
 }
 
-/// Returns a service to an earlier spec, and waits for it.
+/// Rolls a service back to an earlier spec, and waits for it.
 pub async fn roll_back(
     cx: &mut Context,
     name: &str,

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::Read;
 use std::str::FromStr;
 
-/// The longest file that is read, in bytes. It is stored without its white space.
+/// Maximum file size in bytes. The file is stored with its whitespace removed.
 const FILE_MAX: u64 = 1 << 20;
 
 /// One `--security-opt`: `NAME=VALUE`, or as in older files `NAME:VALUE`.
@@ -82,7 +82,7 @@ fn read(path: &str) -> Result<Seccomp, String> {
 mod tests {
     use super::*;
 
-    /// The container's options after one security option, or the reason for its refusal.
+    /// The container's options after applying one security option, or the reason why it is rejected.
     fn applied(text: &str) -> Result<Profile, String> {
         let mut profile = Profile::default();
         text.parse::<SecurityOption>()?.apply(&mut profile).map_err(|failure| failure.to_string())?;

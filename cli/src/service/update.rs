@@ -206,7 +206,7 @@ impl Update {
         self.rules.apply(task);
         task.force += u64::from(self.force);
         if self.image.is_some() {
-            // They belong to the image before; the daemon finds those of the new one.
+            // The platforms belong to the previous image; the daemon looks up those of the new one.
             task.placement.platforms.clear();
         }
 
@@ -241,7 +241,7 @@ impl Update {
     }
 }
 
-/// Whether a mount is at this path; a slash at the end makes no difference.
+/// Whether a mount is at this path, ignoring a trailing slash.
 fn is_at(mount: &Mount, target: &str) -> bool {
     mount.target().trim_end_matches('/') == target.trim_end_matches('/')
 }

@@ -37,7 +37,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Makes the command wait although `--detach` is given, and for no longer than `timeout`.
+    /// Makes the command wait even with `--detach`, for at most `timeout`.
     pub fn insist(&mut self, timeout: Option<Duration>) {
         (self.detach, self.timeout) = (false, timeout.unwrap_or(self.timeout));
     }
@@ -60,7 +60,7 @@ const TASKS_SHOWN_MAX: usize = 20;
 /// Waits until the service runs according to its spec of `version`.
 ///
 /// # Errors
-/// If it will not without another request, or not in time, or if the user interrupts.
+/// If the service cannot converge without another request, the wait times out, or the user interrupts.
 pub async fn settled(
     cx: &mut Context,
     client: &mut Client,
@@ -88,7 +88,7 @@ pub async fn revised(
 /// Waits until the tasks of a removed service are gone.
 ///
 /// # Errors
-/// If they do not end in time, or if the user interrupts.
+/// If the wait times out, or the user interrupts.
 pub async fn removed(
     cx: &mut Context,
     client: &mut Client,
@@ -98,7 +98,7 @@ pub async fn removed(
     all(cx, client, vec![Awaited::removed(&service.name, &service.id)], options).await
 }
 
-/// Prints how a change has ended, and how long it took.
+/// Prints the outcome of a change, and how long it took.
 fn print_outcome(cx: &mut Context, name: &str, detail: &str, started: Instant) -> Result<()> {
     let took = duration(round(started.elapsed()));
     let line = cx.paint(Color::Green, name, &format!("{name}: {detail} ({took})"));
@@ -185,7 +185,7 @@ fn lines(name: &str, progress: &pb::ServiceProgress, removal: bool, wanted: &str
     lines
 }
 
-/// Why a service has no tasks yet, if it waits for others. There are no tasks whose lines could say so.
+/// Why a service has no tasks yet, if it is blocked on dependencies. There are no task lines to show the reason.
 fn held(progress: &pb::ServiceProgress) -> Option<&str> {
     let is_held = progress.state() == State::Converging
         && progress.tasks.is_empty()

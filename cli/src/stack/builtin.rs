@@ -12,7 +12,7 @@ pub enum Builtin {
     Monitoring,
 }
 
-/// The names and texts of a stack's files. The first one is the Compose file.
+/// The names and contents of a stack's files. The first one is the Compose file.
 type Texts = [(&'static str, &'static str)];
 
 const MONITORING: &Texts = &[
@@ -25,7 +25,7 @@ const MONITORING: &Texts = &[
 ];
 
 impl Builtin {
-    /// The name of the stack, unless its user gives it another one.
+    /// The stack's default name.
     pub fn name(self) -> &'static str {
         match self {
             Self::Monitoring => "monitoring",
@@ -47,8 +47,8 @@ impl Builtin {
         }
     }
 
-    /// Adds the files to others of a project, and returns the name of the Compose file. The names are in a folder of
-    /// their own, so that a file of the user may be called `./prometheus.yml`, too.
+    /// Adds the files to a project's files, and returns the name of the Compose file. They get their own directory, so
+    /// that the user can have a `./prometheus.yml` too.
     pub(super) fn add_to(self, contents: &mut BTreeMap<String, Vec<u8>>) -> String {
         let folder = format!("built-in/{}", self.name());
         for (name, text) in self.files() {
@@ -58,7 +58,7 @@ impl Builtin {
         format!("{folder}/{}", self.files()[0].0)
     }
 
-    /// Writes the files to a directory, where their user can change them. Existing files are not replaced.
+    /// Writes the files to a directory, where the user can edit them. Existing files are not replaced.
     pub fn save(self, directory: &Path) -> Result<()> {
         fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
         for (name, text) in self.files() {
@@ -94,7 +94,7 @@ mod tests {
         assert_eq!(services, ["watch_exporter", "watch_grafana", "watch_prometheus"]);
         let contents = declared.contents.iter().filter(|content| content.kind == ContentKind::Config);
         assert_eq!(contents.count(), MONITORING.len() - 1, "each file but the first is a config");
-        // Configurations of Prometheus find the exporter by these names.
+        // Prometheus configurations find the exporter by these names.
         let names = &declared.services["watch_exporter"].networks[0].aliases;
         assert!(
             ["cadvisor", "exporter", "node-exporter"].iter().all(|name| names.contains(*name)),

@@ -94,7 +94,7 @@ pub async fn deploy(
     let mut uploader =
         Uploader { cx, client: &mut client, deployed, on_conflict: options.on_conflict, bytes: 0 };
     uploader.upload_all(source.directory(), &mut declared).await.with_context(what)?;
-    // Volumes of relative paths depend on all services, so the others are left out only now.
+    // Volumes for relative paths depend on all services, so unselected services are dropped only now.
     if !mode.named.is_empty() {
         declared.select(&mode.named, !mode.ignores_dependencies);
     }
@@ -126,13 +126,13 @@ pub async fn deploy(
     Ok(())
 }
 
-/// Whether a service mounts a volume, which may have taken the place of a relative path.
+/// Whether a service mounts a volume, which may have replaced a relative path.
 fn has_volumes(declared: &Declared) -> bool {
     declared.services.values().any(|service| service.spec.task.volumes().next().is_some())
 }
 
-/// Keeps nodes from creating an empty directory for a read-only path that has files here. Returns warnings about those
-/// that are missing here too, for which Compose would mount an empty one.
+/// Prevents nodes from creating an empty directory for a read-only path that exists locally. Returns warnings about
+/// paths that are missing locally too, for which Compose would mount an empty directory.
 fn limit_created_paths(declared: &mut Declared) -> Vec<String> {
     let mounts = || declared.services.values().flat_map(|service| service.spec.task.mounts());
     let written: BTreeSet<&str> = mounts().filter_map(Mount::data_path).collect();

@@ -1,5 +1,5 @@
-//! The volumes and uploads of a stack's earlier deployments, and checks that a change of its relative mounts does not hide
-//! the files that containers have written.
+//! The volumes and uploads of a stack's earlier deployments, and checks that a change to its relative mounts does not
+//! hide files that containers have written.
 
 use crate::content::list;
 use crate::{Client, Failure, IntoMessage, pb};
@@ -76,7 +76,7 @@ impl Deployed {
         Ok(deployed)
     }
 
-    /// Whether the volume of a path that the project only reads has a writer elsewhere, or has had one.
+    /// Whether the volume of a path that the project only reads has another writer, or was written to before.
     async fn has_writes(&self, client: &mut Client, volume: &str, declared: &Declared) -> bool {
         if !self.existing.volumes.contains_key(volume) {
             return false;
@@ -86,12 +86,12 @@ impl Deployed {
             !declared.services.contains_key(*service)
                 && matches!(mount, Mount::Volume { read_only: false, .. })
         };
-        // An offline node must not draw services back to a volume that they have left.
+        // An offline node must not make services switch back to a volume that they no longer use.
         users.iter().any(writes_elsewhere)
             || written(client, volume, "").await.map_or(!users.is_empty(), |it| it.count > 0)
     }
 
-    /// Checks that no new volume takes the place of files that containers have written. Returns warnings.
+    /// Checks that no new volume hides files that containers have written. Returns warnings.
     pub(super) async fn check_new_volumes(
         &self,
         client: &mut Client,
@@ -152,7 +152,7 @@ impl Deployed {
         Ok(warnings)
     }
 
-    /// Checks that a file whose own mount gives way to that of its directory has no changes of containers.
+    /// Checks that containers have not changed a file whose own mount is being replaced by a mount of its directory.
     async fn check_file_volumes(
         &self,
         client: &mut Client,
@@ -200,11 +200,11 @@ impl Deployed {
         warnings
     }
 
-    /// The volumes of paths that services lose, each with the rest of its target below that of this volume.
+    /// The relative-path volumes that this volume replaces, each with its target relative to this volume's target.
     fn replaced_by<'a>(&'a self, volume: &'a str, declared: &'a Declared) -> Vec<(&'a str, &'a Path)> {
         let replaced = self.mounts().filter_map(|(service, mount)| {
             let former = source(mount).filter(|former| Upload::is_volume(former))?;
-            // A service that goes away may come back under another name.
+            // A pruned service may reappear under another name.
             let is_successor =
                 |name: &String| name == service || self.prunes && !declared.services.contains_key(service);
             let successors = declared.services.iter().filter(|(name, _)| is_successor(name));
@@ -273,7 +273,7 @@ fn hidden(path: &str, mounted: &MountedPath, (former, inside): (&str, &str), fil
     without_files(path, mounted, (former, files), &copy)
 }
 
-/// The failure for a new volume that takes the place of another one, at `rest` below its own target.
+/// The failure for a new volume that replaces another one, which was mounted at `rest` below the new target.
 fn replaced(path: &str, mounted: &MountedPath, (former, rest): (&str, &Path), files: &Paths) -> Failure {
     let (export, local) = (format!("rswarm volume export {former}"), Path::new(path).join(rest));
     let copy = match (former.contains("_file."), rest.as_os_str().is_empty()) {

@@ -1,4 +1,4 @@
-//! `rswarm stack`: the services, networks, secrets and configs of Compose files, which belong together.
+//! `rswarm stack`: manages the services, networks, secrets and configs of Compose files as a unit.
 //!
 //! The files become one request, which the managers apply atomically. `rswarm_formats::compose` interprets them.
 

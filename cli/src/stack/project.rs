@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 pub type Variables = BTreeMap<String, String>;
 
-/// The names of a project's file, the preferred one first.
+/// The Compose file names, in order of preference.
 const FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
-/// The names of the file that is merged with it.
+/// The names of the override file that is merged with it.
 const OVERRIDES: [&str; 4] = [
     "compose.override.yml",
     "compose.override.yaml",
@@ -17,8 +17,8 @@ const OVERRIDES: [&str; 4] = [
     "docker-compose.override.yaml",
 ];
 
-/// The files of a project: those that `COMPOSE_FILE` names, or those of the directory, or else of the nearest one
-/// above it.
+/// The files of a project: those listed in `COMPOSE_FILE`, or else those in the directory or in its nearest ancestor
+/// that has any.
 pub fn files(variables: &Variables, directory: &Path) -> Result<Vec<PathBuf>, Failure> {
     if let Some(list) = value(variables, "COMPOSE_FILE") {
         let separator = value(variables, "COMPOSE_PATH_SEPARATOR").unwrap_or(":");
@@ -49,7 +49,7 @@ pub fn normal(name: &str) -> String {
     name.trim_start_matches(['-', '_']).to_owned()
 }
 
-/// Checks the name that a user gives a project.
+/// Validates a user-provided project name.
 pub fn checked(name: &str) -> Result<&str, Failure> {
     let normal = normal(name);
     if !name.is_empty() && normal == name {
@@ -64,7 +64,7 @@ pub fn checked(name: &str) -> Result<&str, Failure> {
     Err(if normal.is_empty() { failure } else { failure.help(format!("try `{normal}`")) })
 }
 
-/// The error for a service that is not among the `known` ones of a project. All names are those in the cluster.
+/// The error for a service that is not among a project's `known` services. All names are full cluster names.
 pub fn no_such_service<'a>(project: &str, name: &'a str, known: impl Iterator<Item = &'a String>) -> Failure {
     let prefix = format!("{project}_");
     let short = |name: &'a str| name.strip_prefix(&prefix).unwrap_or(name);

@@ -66,7 +66,7 @@ impl Logs {
 
 async fn services(client: &mut Client, stack: &str) -> Result<Vec<String>> {
     let services = summary(client, stack).await?.services;
-    // A request without names would be about all services of the cluster.
+    // A request without names would match all services in the cluster.
     if services.is_empty() {
         return Err(Failure::failed(format!("the stack `{stack}` has no services")).into());
     }

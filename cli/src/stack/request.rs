@@ -38,7 +38,7 @@ pub struct Mode {
     pub recreates: bool,
 }
 
-/// The set that the files declare, without its secrets and configs.
+/// The apply set that the files declare, without its secrets and configs.
 pub fn set(owner: &str, origin: String, declared: Declared, mode: Mode) -> DeclaredSet {
     let Declared { services, networks, disabled, create_paths, .. } = declared;
     let is_recreated =
@@ -52,15 +52,15 @@ pub fn set(owner: &str, origin: String, declared: Declared, mode: Mode) -> Decla
         recreates: services.keys().filter(is_recreated).cloned().collect(),
         services: services.into_values().map(service).collect(),
         prune: mode.prune,
-        // To Swarm, the services of other profiles are not in the files.
+        // Swarm treats services of inactive profiles as absent from the files.
         keep: if mode.compose.is_some() { disabled } else { BTreeSet::new() },
         ignores_dependencies: mode.ignores_dependencies,
         compose: mode.compose.map(|project| ComposeProject { create_paths, ..project }),
     }
 }
 
-/// A request for all declared objects. The bytes of secrets and configs are sent first: the request only names
-/// them.
+/// Builds a request for all declared objects. The data of secrets and configs is uploaded first, and the request only
+/// refers to it.
 pub async fn request(
     client: &mut Client,
     owner: &str,
@@ -91,7 +91,7 @@ pub async fn request(
     })
 }
 
-/// Checks that the cluster has the objects that the files do not declare.
+/// Checks that the external objects exist in the cluster.
 async fn check(client: &mut Client, external: &BTreeSet<(&'static str, String)>) -> Result<()> {
     let kinds: BTreeSet<&str> = external.iter().map(|(kind, _)| *kind).collect();
     let mut known = BTreeSet::from([("network", HOST_NETWORK.to_owned())]);

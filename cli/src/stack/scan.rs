@@ -9,7 +9,7 @@ use std::fs::{self, File, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// The files with patterns of paths that are not uploaded, in the syntax of `.gitignore`.
+/// The name of the files that exclude paths from uploads, in `.gitignore` syntax.
 const IGNORE_FILE: &str = ".rswarmignore";
 /// A directory that exists only in the cluster.
 const DIRECTORY: Entry = Entry { content: Content::Directory, mode: 0o755, owner: (0, 0) };
@@ -20,7 +20,7 @@ pub(super) struct Scanned {
     pub(super) manifest: Manifest,
     /// A local file for each digest.
     pub(super) files: BTreeMap<String, PathBuf>,
-    /// Pipes, sockets and devices, which are left out.
+    /// Pipes, sockets and devices, which are skipped.
     pub(super) special: Vec<String>,
 }
 
@@ -30,8 +30,8 @@ pub(super) struct Scanned {
 pub(super) struct TooLarge;
 
 impl Scanned {
-    /// Reads a file or a directory, without the paths that are `mount_points` of other volumes. `report` gets the number
-    /// of files that are done, and of all.
+    /// Reads a file or a directory, skipping the `mount_points` of other volumes. `report` receives the number of
+    /// processed files and the total.
     pub(super) fn read(
         root: &Path,
         mount_points: &BTreeMap<String, bool>,
@@ -82,7 +82,7 @@ impl Scanned {
         Ok(())
     }
 
-    /// Notes the outermost paths that git ignores.
+    /// Records the outermost paths that Git ignores.
     pub(super) fn mark_untracked(&mut self, root: &Path) {
         let Some(root) = root.canonicalize().ok().filter(|root| root.is_dir()) else { return };
         let uploaded: HashSet<PathBuf> = self.manifest.entries.keys().map(|path| root.join(path)).collect();
@@ -105,11 +105,11 @@ impl Scanned {
             self.manifest.entries.keys().filter(|path| is_outermost(root.join(path))).cloned().collect();
     }
 
-    /// Adds the paths that other mounts cover, unless they are there. `root` may have them as ignored files.
+    /// Adds the paths that other mounts cover, if they are missing. They may exist in `root` as ignored files.
     pub(super) fn add_covered(&mut self, root: &Path, covered: &BTreeMap<String, bool>) {
         for (path, is_file) in covered.iter().filter(|_| !root.is_file()) {
             if !self.manifest.entries.contains_key(path) {
-                // Below a link, the runtime finds the mount point or reports it.
+                // Below a symbolic link, the runtime finds the mount point or reports the error.
                 let _ =
                     self.add_mount_points(&[(path.clone(), *is_file || root.join(path).is_file())].into());
             }
@@ -173,7 +173,7 @@ fn walk(
     builder.standard_filters(false).parents(true).add_custom_ignore_filename(IGNORE_FILE);
     builder.filter_entry(move |entry| !excluded.iter().any(|path| path == entry.path()));
     let describe = move |entry: DirEntry| {
-        // A pattern that cannot be read may have been meant for private files.
+        // An unreadable pattern may have been meant to exclude private files.
         if let Some(error) = entry.error() {
             bail!("{error}");
         }

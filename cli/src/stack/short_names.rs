@@ -32,7 +32,7 @@ pub async fn expand_to_task(client: &mut Client, text: &str) -> Result<String> {
 /// The name of a service's first running task.
 pub async fn first_running(client: &mut Client, service: &str) -> Result<String> {
     let request = pb::ListTasksRequest { services: vec![service.to_owned()], ..Default::default() };
-    // Without a leader, a node still reaches its own tasks by name.
+    // Without a leader, a node can still reach its own tasks by name.
     let Ok(listed) = client.tasks(request).await else { return Ok(format!("{service}.1")) };
     let tasks: Vec<Task> = checked(listed.tasks)?;
     let has_container = |task: &&Task| matches!(task.observed, Observed::Starting | Observed::Running);
@@ -60,7 +60,7 @@ pub async fn services(client: &mut Client, project: &str, keys: &[String]) -> Re
     if keys.is_empty() { Ok(deployed.clone()) } else { keys.iter().map(find).collect() }
 }
 
-/// The key in this directory's project with which `text` begins, and the name of that service in the cluster.
+/// The service key that `text` begins with in this directory's project, and that service's name in the cluster.
 fn in_project(text: &str) -> Option<(&str, String)> {
     let (project, keys) = Source::open(&[], &FileOptions::default()).ok()?.outline()?;
     let without_slot = text.rsplit_once('.').map(|(key, _)| key);

@@ -17,9 +17,9 @@ use std::io::{ErrorKind, Read};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// The largest file that is read, in bytes. The largest secrets and configs are smaller.
+/// Maximum file size in bytes. It exceeds the size limits of secrets and configs.
 const FILE_BYTES_MAX: u64 = 4 << 20;
-/// The largest origin of a set, in bytes.
+/// Maximum length of an apply set's origin, in bytes.
 const ORIGIN_BYTES_MAX: usize = 512;
 /// The name under which standard input is read.
 const STDIN: &str = "-";
@@ -92,8 +92,8 @@ impl Source {
         Ok(Self { here: cwd, directory, options, files, notes, builtin })
     }
 
-    /// The name of the project: that of a built-in stack, or the one in `COMPOSE_PROJECT_NAME`, or in the files, or that
-    /// of their directory.
+    /// The project name, in order of precedence: that of a built-in stack, `COMPOSE_PROJECT_NAME`, the name in the
+    /// files, or the name of their directory.
     pub fn name(&mut self, cx: &mut Context) -> Result<String> {
         self.name_by(|source| {
             // Other values may require the variable that is about to be set.
@@ -104,7 +104,7 @@ impl Source {
         })
     }
 
-    /// The name of the project and the keys of all its services, also if variables are missing. Nothing is printed.
+    /// The project name and the keys of all its services, even if variables are missing. Prints nothing.
     pub fn outline(&mut self) -> Option<(String, BTreeSet<String>)> {
         self.options.profiles.insert("*".to_owned());
         let mut load = |load: fn(&Files, &compose::Options) -> Loading| self.try_load(load).ok()?.ok();
@@ -113,19 +113,19 @@ impl Source {
         Some((self.name_by(|_| Ok(project.name)).ok()?, keys))
     }
 
-    /// Makes further readings include these services, whatever their profiles.
+    /// Makes later loads include these services, regardless of their profiles.
     pub fn want(&mut self, keys: &[String]) {
         self.options.services.extend(keys.iter().cloned());
     }
 
-    /// Gives the project its name, which the files can use as a variable.
+    /// Sets the project name, which the files can use as a variable.
     pub fn set_name(&mut self, name: &str) {
         self.options.name = Some(name.to_owned());
         self.files.variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.to_owned());
     }
 
     fn name_by(&mut self, in_files: impl FnOnce(&mut Self) -> Result<Option<String>>) -> Result<String> {
-        // The variable names the project of the directory, to which the stack does not belong.
+        // The variable names this directory's project, which a built-in stack is not part of.
         if let Some(builtin) = self.builtin {
             return Ok(builtin.name().to_owned());
         }
@@ -141,7 +141,7 @@ impl Source {
         })
     }
 
-    /// Whether nothing gives the project a name.
+    /// Whether no project name can be determined.
     pub fn is_nameless(&mut self) -> bool {
         self.directory_name().is_none()
             && self.name_by(|source| Ok(source.try_load(load::load)?.ok().and_then(|it| it.name))).is_err()
@@ -157,7 +157,7 @@ impl Source {
         self.load_by(cx, load::load)
     }
 
-    /// As [`load`](Self::load), with another function of the translation.
+    /// Like [`load`](Self::load), with a different loader function.
     pub fn load_by(
         &mut self,
         cx: &mut Context,
@@ -201,7 +201,7 @@ impl Source {
         })
     }
 
-    /// Makes further readings take these objects of the cluster into account.
+    /// Makes later loads take these existing cluster objects into account.
     pub fn assume(&mut self, existing: Existing) {
         self.files.existing = existing;
     }
@@ -287,7 +287,7 @@ impl Source {
         lines
     }
 
-    /// The name of a file as the user knows it.
+    /// A file's name for display to the user.
     fn display_path(&self, name: &str) -> String {
         if name == STDIN {
             return "standard input".to_owned();
@@ -296,7 +296,7 @@ impl Source {
     }
 }
 
-/// A path, relative to the current directory if it is in there.
+/// A path, relative to the current directory if it is inside it.
 fn display_path(cwd: &Path, path: &Path) -> String {
     path.strip_prefix(cwd).unwrap_or(path).display().to_string()
 }
@@ -308,7 +308,7 @@ fn environment() -> Variables {
     std::env::vars_os().filter_map(text).collect()
 }
 
-/// The variables for the files of a directory, with notes: those of the environment win over those in files.
+/// The variables for a directory's Compose files, with notes. The environment takes precedence over env files.
 fn variables(
     environment: &Variables,
     options: &FileOptions,
@@ -343,7 +343,7 @@ fn variables(
     Ok((variables, notes))
 }
 
-/// The bytes of a file to which another one refers, or the reason why there are none. Reading a pipe would wait.
+/// Reads a file that another file refers to. It must be a regular file, because reading a pipe would block.
 fn read_regular_file(path: &Path) -> Result<Vec<u8>, String> {
     let metadata = fs::metadata(path).map_err(|error| error.to_string())?;
     if !metadata.is_file() {

@@ -23,7 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 /// Maximum total size of the relative mounts in one deployment.
 const DEPLOYMENT_BYTES_MAX: u64 = 4 << 30;
-/// The time between two lines of progress: on a terminal, and elsewhere.
+/// The interval between progress updates: on a terminal, and elsewhere.
 const LIVE_INTERVAL: Duration = Duration::from_millis(200);
 const LOG_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -47,7 +47,7 @@ pub(super) struct Uploader<'a> {
 }
 
 impl Uploader<'_> {
-    /// Uploads the paths of a project in `directory`, and completes its mounts.
+    /// Uploads the paths of the project in `directory`, and fills in its mounts.
     pub(super) async fn upload_all(&mut self, directory: &Path, declared: &mut Declared) -> Result<()> {
         let mut uploads = BTreeMap::new();
         self.cx.warn(&check_aliases(directory, declared)?)?;
@@ -98,7 +98,7 @@ impl Uploader<'_> {
         Ok(Manifest::decode(&bytes).ok())
     }
 
-    /// Adds the files to a read-only copy that only another checkout can have. A volume keeps such files by itself.
+    /// Keeps files that only another checkout can have in a read-only copy. A volume keeps such files automatically.
     fn keep_untracked(&mut self, path: &str, manifest: &mut Manifest, previous: &Manifest) -> Result<()> {
         let (merged, mut kept) = (manifest.over(previous), Paths::default());
         let files = merged.entries.iter().filter(|(_, entry)| entry.content != Content::Directory);
@@ -181,7 +181,7 @@ impl Uploader<'_> {
             Some(former) if is_absent && (mounted.mount_points.is_empty() || former.is_file) => {
                 return Ok(Some(former));
             }
-            // Another policy alone would restart the service.
+            // Changing only the conflict policy would restart the service.
             Some(former) if former.digest == upload.digest => upload.on_conflict = former.on_conflict,
             _ if is_absent && has_volume && mounted.mount_points.is_empty() && !mounted.is_file => {
                 return Ok(None);
@@ -210,7 +210,7 @@ impl Uploader<'_> {
                     "files removed locally from {path} will also be deleted from its volume: {deleted}"
                 )])?;
             }
-            // The same upload has conflicts only if its merge has failed.
+            // An unchanged upload has conflicts only if its merge failed.
             match self.on_conflict.filter(|_| is_changed || written.is_some()) {
                 Some(ConflictAction::Keep) => upload.on_conflict = OnConflict::Keep,
                 Some(ConflictAction::Replace) => upload.on_conflict = OnConflict::Replace,
@@ -287,7 +287,7 @@ impl Uploader<'_> {
                 sender.blocking_send(batch).is_ok()
             });
             for digest in &missing {
-                // Only the empty file of a mount point has no local one.
+                // Only the empty placeholder of a mount point has no local file.
                 match files.get(digest) {
                     Some(file) => File::open(file).and_then(|opened| batcher.add(digest, opened)),
                     None => batcher.add(digest, &[][..]),

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 /// How long a container may still use a volume after its task has stopped.
 const IN_USE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause between two attempts.
+/// The delay between retries.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The volumes of a stack's services.
@@ -22,7 +22,7 @@ pub struct Names {
 
 /// The volumes that these services have.
 pub async fn names(client: &mut Client, stack: &str, services: &[String]) -> Result<Names> {
-    // A request without names would be about all services of the cluster.
+    // A request without names would match all services in the cluster.
     if services.is_empty() {
         return Ok(Names::default());
     }

@@ -91,7 +91,7 @@ fn install() -> Result<()> {
     let text = render(&binary)?;
     let mut file = fs::File::create_new(PATH).with_context(|| format!("cannot create {PATH}"))?;
     if let Err(error) = file.write_all(text.as_bytes()).and_then(|()| file.sync_all()) {
-        // systemd would take an empty file for a masked unit.
+        // systemd would treat an empty file as a masked unit.
         let _ = fs::remove_file(PATH);
         return Err(error).with_context(|| format!("cannot write {PATH}"));
     }
@@ -121,7 +121,7 @@ fn render(binary: &Path) -> Result<String> {
     bail!("the binary {path} {reason}; install it as {TEMPLATE_BINARY}")
 }
 
-/// A binary that was moved from a home directory keeps its label, with which systemd may not execute it.
+/// A binary moved from a home directory keeps its SELinux label, which may prevent systemd from executing it.
 fn restore_selinux_label(binary: &Path) {
     if Path::new("/sys/fs/selinux/enforce").exists() {
         // If this fails, the journal shows the denial.

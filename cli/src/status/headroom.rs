@@ -1,4 +1,4 @@
-//! The part of `rswarm status` about the loss of any one node.
+//! The headroom section of `rswarm status`: whether the cluster can absorb the loss of any one node.
 
 use crate::output::{Struct, Value};
 use rswarm_proto::v1 as pb;

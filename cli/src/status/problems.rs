@@ -10,7 +10,7 @@ use std::time::Duration;
 /// The largest number of problems that are listed; the rest are only counted.
 const LINES_MAX: usize = 20;
 
-/// One line for each problem, the worst first, with a command that shows more.
+/// One line for each problem, worst first, with a command that shows details.
 pub(super) fn list(text: &mut String, status: &pb::StatusResponse, now_ms: u64) {
     text.push_str("\nWhat is wrong:\n");
     for problem in status.troubles.iter().take(LINES_MAX) {

@@ -45,7 +45,7 @@ pub struct Attach {
     task: String,
 }
 
-/// Keys that are pressed one after another, such as `ctrl-p,ctrl-q`.
+/// A key sequence, such as `ctrl-p,ctrl-q`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keys(Vec<u8>);
 
@@ -69,7 +69,7 @@ impl FromStr for Keys {
     }
 }
 
-/// Finds the detach keys in the input. Bytes that may be their beginning are held back.
+/// Finds the detach sequence in the input. Bytes that may start it are held back.
 struct DetachKeyMatcher {
     keys: Vec<u8>,
     /// The number of keys that the last bytes match.
@@ -77,13 +77,13 @@ struct DetachKeyMatcher {
 }
 
 impl DetachKeyMatcher {
-    /// Returns the bytes to forward, and whether the keys were complete after them.
+    /// Returns the bytes to forward, and whether the complete detach sequence followed them.
     fn take(&mut self, bytes: &[u8]) -> (Vec<u8>, bool) {
         let mut out = Vec::with_capacity(bytes.len());
         for byte in bytes {
             let mut pending = self.keys[..self.seen].to_vec();
             pending.push(*byte);
-            // The keys may begin again within those that were pressed, such as `a,b` in `a,a,b`.
+            // The sequence may restart within a partial match, such as `a,b` in `a,a,b`.
             let begins = (0..pending.len()).find(|from| self.keys.starts_with(&pending[*from..]));
             let flushed = begins.unwrap_or(pending.len());
             out.extend_from_slice(&pending[..flushed]);

@@ -226,7 +226,7 @@ async fn receive_into(
             Some(Output::Stdout(bytes)) => {
                 *copied += bytes.len() as u64;
                 if sender.send(Ok(bytes)).await.is_err() {
-                    // The unpacking reports the error.
+                    // The extraction reports the error.
                     return Ok(());
                 }
             }

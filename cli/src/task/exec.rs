@@ -126,7 +126,7 @@ fn unstarted(cx: &mut Context, task: &str, failed: &pb::EnterFailed) -> Result<a
     Ok(Ended(u8::try_from(failed.code).unwrap_or(1)).into())
 }
 
-/// The variables of files, and after them those of options, which replace them.
+/// The variables from env files, followed by those from options, which override them.
 fn variables(files: &[PathBuf], given: Vec<String>) -> Result<Vec<String>> {
     let mut variables = Vec::new();
     for path in files {

@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-/// The number of input messages that wait for a slow network.
+/// The number of input messages buffered for a slow network.
 const BUFFERED_MESSAGES: usize = 16;
 
 async fn ask(client: &mut Client, task: &str, what: pb::task_ask::What) -> Result<pb::TaskAnswer> {

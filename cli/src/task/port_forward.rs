@@ -52,7 +52,7 @@ impl PortForward {
     /// Runs until interrupted.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        // This checks that the task exists, so that the error comes at once and not with the first connection.
+        // Check that the task exists, so that an error appears immediately and not on the first connection.
         super::ask(&mut client, &self.task, pb::task_ask::What::Top).await?;
         let (problem, mut problems) = mpsc::channel::<String>(16);
         for Ports { local, remote } in self.ports {

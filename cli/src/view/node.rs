@@ -10,7 +10,7 @@ use rswarm_proto::v1 as pb;
 pub use rswarm_formats::docker::node::Manager;
 
 /// A node, as `node inspect` shows it. `remaining` are the tasks that are still on a drained node. `usages`
-/// holds reservations and measured use, if they are known.
+/// holds reservations and measured usage, if they are known.
 pub fn node(
     node: &Node,
     manager: Option<Manager>,

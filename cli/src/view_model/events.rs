@@ -44,7 +44,7 @@ pub struct Event {
     pub words: String,
 }
 
-/// The last events, and the signal that there are new ones.
+/// The recent events, and a notification of new ones.
 #[derive(Debug, Default)]
 pub struct Events {
     last: Mutex<Last>,
@@ -83,7 +83,7 @@ impl Events {
         wait_for_next_refresh(took, &self.happened).await;
     }
 
-    /// The last events, oldest first.
+    /// The recent events, oldest first.
     pub fn last(&self) -> BTreeMap<EventPosition, Event> {
         self.lock().events.clone()
     }

@@ -6,7 +6,7 @@ use rswarm_proto::v1 as pb;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
-/// The value that stands for a step without a measurement.
+/// The sentinel value for a step without a measurement.
 const MISSING: u32 = u32::MAX;
 
 /// The resource usage of a task or a node.
@@ -20,7 +20,7 @@ pub struct UsageSeries {
     pub step_ms: u32,
     /// CPU usage in millicores: one value for each step, oldest first.
     pub milli_cpus: Vec<Option<u32>>,
-    /// The memory, in the same way.
+    /// Memory usage, with the same steps.
     pub memory_kib: Vec<Option<u32>>,
 }
 
@@ -37,7 +37,7 @@ pub async fn history(
     measured.into_values().flat_map(|node| of_node(node, tasks)).collect()
 }
 
-/// The series that are wanted. A node of an older version has none.
+/// The requested series. A node that runs an older version has none.
 fn of_node(node: pb::NodeUsage, tasks: &BTreeSet<String>) -> Vec<UsageSeries> {
     let Some(pb::UseHistory { end_ms, step_ms, series }) = node.r#use.and_then(|all| all.history) else {
         return Vec::new();

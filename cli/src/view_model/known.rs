@@ -18,12 +18,12 @@ const FULL_FETCH_INTERVAL: Duration = Duration::from_secs(30);
 pub(super) struct ChangedServices {
     /// Their ids.
     pub(super) services: BTreeSet<String>,
-    /// Whether any may have, because a node has changed.
+    /// Whether all services may be affected, because a node has changed.
     pub(super) affects_all: bool,
 }
 
 impl ChangedServices {
-    /// Notes a service.
+    /// Records a changed service.
     pub(super) fn add(&mut self, service: &str) {
         if self.services.len() < SERVICES_MAX {
             self.services.insert(service.to_owned());
@@ -42,7 +42,7 @@ pub struct TaskCache {
 }
 
 impl TaskCache {
-    /// All tasks as they are now.
+    /// Returns the current list of all tasks.
     pub(super) async fn refresh(
         &mut self,
         client: &mut Client,
@@ -74,7 +74,7 @@ impl TaskCache {
         is_young && !changed.affects_all && self.list.tasks.len() >= TASKS_MIN
     }
 
-    /// A brief list has the spec of a task with an earlier one of the same service, so services are replaced as a whole.
+    /// In a brief list, a task shares the spec of an earlier task of its service, so services are replaced as a whole.
     fn replace(&mut self, services: &BTreeSet<String>, part: pb::ListTasksResponse) {
         self.list.tasks.retain(|task| !services.contains(&task.service));
         self.list.tasks.extend(part.tasks);

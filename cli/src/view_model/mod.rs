@@ -39,7 +39,7 @@ pub struct Responses {
     pub services: pb::ListServicesResponse,
     /// All tasks.
     pub tasks: pb::ListTasksResponse,
-    /// How long nobody has confirmed that this is the newest state.
+    /// The time since this state was last confirmed as current.
     pub unconfirmed: Duration,
 }
 
@@ -80,7 +80,7 @@ impl Responses {
     }
 }
 
-/// The cluster at one time. The keys of its maps are ids.
+/// The cluster at one point in time. Its maps are keyed by ID.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Snapshot {
     /// The cluster as a whole.
@@ -91,9 +91,9 @@ pub struct Snapshot {
     pub nodes: BTreeMap<String, Node>,
     /// The services.
     pub services: BTreeMap<String, Service>,
-    /// The tasks that have not ended, and the last failed one of each slot.
+    /// The tasks that have not exited, and the last failed task of each slot.
     pub tasks: BTreeMap<String, Task>,
-    /// The last events, oldest first.
+    /// The recent events, oldest first.
     pub events: BTreeMap<EventPosition, Event>,
 }
 
@@ -101,15 +101,15 @@ pub struct Snapshot {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DisplayStatus {
-    /// It has failed, or does not work as it should.
+    /// It has failed, or is not working correctly.
     Bad,
-    /// It waits for something else.
+    /// It is waiting for something else.
     Waiting,
     /// It is being prepared, started, changed or stopped.
     Busy,
-    /// It works.
+    /// It is healthy.
     Good,
-    /// It is over, or out of use on purpose.
+    /// It has finished, or is intentionally out of service.
     #[default]
     Ended,
 }
@@ -123,15 +123,15 @@ pub struct Cluster {
     pub node: String,
     /// The version of its daemon.
     pub version: String,
-    /// The host name of the leader; empty if there is none.
+    /// The leader's hostname; empty if there is no leader.
     pub leader: String,
-    /// Since when there is no leader; 0 if there is one.
+    /// When the leader was lost; 0 if there is one.
     pub leaderless_since_ms: u64,
-    /// Full seconds since this was confirmed as the newest state; 0 if it is.
+    /// Whole seconds since this state was last confirmed as current; 0 if it is current.
     pub behind_s: u64,
-    /// Number of all problems. Only the worst are listed.
+    /// The total number of problems. Only the worst are listed.
     pub problems: u32,
-    /// Commands that solve the problems of the managers, one step each.
+    /// Commands that fix the managers' problems, one step each.
     pub cures: Vec<String>,
     /// Why the cluster's state is unavailable; empty if it is available.
     pub trouble: String,
@@ -154,7 +154,7 @@ pub struct Problem {
     pub words: String,
     /// 0 if unknown.
     pub since_ms: u64,
-    /// The command that shows more.
+    /// A command that shows details.
     pub command: String,
 }
 
@@ -174,7 +174,7 @@ impl Snapshot {
         let impairs = |problem: &&Problem| problem.of == "service" && problem.severity != "warning";
         let impaired: BTreeSet<String> =
             problems.iter().filter(impairs).map(|problem| problem.id.clone()).collect();
-        // Daemons of the first release send no numbers.
+        // Daemons of the first release send no task counts.
         let statuses =
             services.statuses.iter().copied().chain(std::iter::repeat(pb::ServiceStatus::default()));
         let service_views = of_services.iter().zip(statuses).map(|(service, status)| {
@@ -253,10 +253,10 @@ fn cluster(status: &pb::StatusResponse, problems: u32, unconfirmed: Duration) ->
     }
 }
 
-/// The listed problems, and the number of all.
+/// The listed problems, and the total number of problems.
 fn problems(status: &pb::StatusResponse) -> (Vec<Problem>, u32) {
     if status.troubles.is_empty() {
-        // Daemons of the first release send only sentences.
+        // Daemons of the first release send only unstructured messages.
         let to_problem = |words: &String| Problem {
             severity: "degraded".into(),
             words: words.clone(),

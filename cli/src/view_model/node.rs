@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 /// A node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Node {
-    /// The host name.
+    /// The hostname.
     pub name: String,
     /// `manager` or `worker`.
     pub role: String,
-    /// Whether the node leads the managers.
+    /// Whether the node is the leader.
     pub is_leader: bool,
     /// Its display status.
     pub mood: DisplayStatus,

@@ -13,7 +13,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The delay before resubscribing to events after the daemon closes the stream.
 pub(super) const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(2);
 
-/// Waits after a refresh that took this long: first for a pause, and then until something happens in the cluster.
+/// Waits after a refresh that took this long: first for a fixed delay, and then for a cluster event.
 pub(super) async fn wait_for_next_refresh(took: Duration, happened: &Notify) {
     sleep((took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     // Refresh after the timeout even if nothing happened.

@@ -22,7 +22,7 @@ pub struct Service {
     pub mood: DisplayStatus,
     /// Number of running tasks.
     pub running: u32,
-    /// Number of wanted tasks.
+    /// Number of desired tasks.
     pub desired: u32,
     /// For a job, the number of slots that have completed.
     pub completed: u32,
@@ -30,7 +30,7 @@ pub struct Service {
     pub total: u32,
     /// The ports that it publishes on every node: `*:8080->80/tcp`.
     pub ports: String,
-    /// The number of its spec, which a rollback names.
+    /// The revision number of its spec, as used by rollbacks.
     pub revision: u64,
     /// The last update, if there was one.
     pub update: Option<Update>,
@@ -47,14 +47,14 @@ pub struct Update {
     pub is_open: bool,
     /// When it began, or was completed.
     pub since_ms: u64,
-    /// A message for people.
+    /// A human-readable message.
     pub words: String,
     /// The id of the task whose failure paused the update; may be empty.
     pub failed_task: String,
 }
 
 impl Service {
-    /// `is_impaired` says whether the service is among the problems.
+    /// `is_impaired` says whether the service has a listed problem.
     pub(super) fn new(service: &model::Service, status: pb::ServiceStatus, is_impaired: bool) -> Self {
         let pb::ServiceStatus { running, desired, completed, total } = status;
         // The daemon counts the slots of each service.

@@ -9,7 +9,7 @@ use rswarm_control::{ServiceId, Timestamp};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A task. There may be many thousands, so what is empty is left out of the JSON.
+/// A task. There may be many thousands, so empty fields are omitted from the JSON.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Task {
     /// The name: `web.1`.
@@ -23,15 +23,15 @@ pub struct Task {
     pub mood: DisplayStatus,
     /// The observed state: `running`.
     pub state: String,
-    /// Why it waits, how it failed, or what is wrong with it; empty if it works.
+    /// Why it is waiting, how it failed, or what is wrong with it; empty if it is healthy.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub words: String,
     /// When the state was reached.
     pub since_ms: u64,
-    /// Number of earlier tasks of the slot that ended by themselves.
+    /// Number of earlier tasks in the slot that exited on their own.
     #[serde(skip_serializing_if = "is_zero")]
     pub failures: u32,
-    /// Whether its spec is an earlier one of the service.
+    /// Whether it runs an earlier spec of the service.
     #[serde(skip_serializing_if = "is_false")]
     pub is_outdated: bool,
     /// Whether another task has taken its slot.
@@ -47,7 +47,7 @@ fn is_false(flag: &bool) -> bool {
     !flag
 }
 
-/// The tasks that have not ended, and the last failed one of each slot, because people ask for its output.
+/// The tasks that have not exited, and the last failed task of each slot, because users need its logs.
 pub(super) fn all(
     tasks: &[model::Task],
     services: &[model::Service],
@@ -106,7 +106,7 @@ fn mood(task: &model::Task, is_lost: bool) -> DisplayStatus {
         Observed::Running if task.status.health == Health::Unhealthy => DisplayStatus::Bad,
         Observed::Running => DisplayStatus::Busy,
         Observed::New | Observed::Pending => DisplayStatus::Waiting,
-        // The task waits for its restart delay, or for the end of the one before it.
+        // The task is waiting for its restart delay, or for its predecessor to stop.
         Observed::Ready if task.desired == Desired::Ready => DisplayStatus::Waiting,
         Observed::Assigned
         | Observed::Accepted

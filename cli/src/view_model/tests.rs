@@ -2,7 +2,7 @@ use super::*;
 use crate::view::samples;
 use rswarm_control::model::{Desired, Health, Observed, Task as TaskModel};
 
-/// A cluster with two nodes and the sample service, of which these are the tasks.
+/// A cluster with two nodes and the sample service, which has these tasks.
 fn answers(tasks: &[TaskModel]) -> Responses {
     let nodes = [samples::node("n1", 1), samples::node("n2", 2)];
     let running = tasks.iter().filter(|task| task.observed == Observed::Running).count();

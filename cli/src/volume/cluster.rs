@@ -17,8 +17,8 @@ pub async fn list(client: &mut Client) -> Result<pb::ListClusterVolumesResponse>
     Ok(client.control.list_cluster_volumes(pb::ListClusterVolumesRequest {}).await.into_message()?)
 }
 
-/// All volumes of the cluster, also on a worker. `None` if the node is in no cluster, or its managers are too old to
-/// know them.
+/// All volumes of the cluster, even on a worker. `None` if the node is not in a cluster, or its managers are too old to
+/// track volumes.
 pub async fn list_if_known(cx: &Context) -> Result<Option<pb::ListClusterVolumesResponse>> {
     let mut client = rswarm_client::connect_or_masked(&cx.socket).await?;
     if client.brief_status().await?.state() != pb::status_response::State::Active {
@@ -41,7 +41,7 @@ pub async fn change(client: &mut Client, name: &str, action: Action) -> Result<V
     Ok(client.control.change_volume(request).await.into_message()?.moving)
 }
 
-/// Gives a volume another copy, and waits until the tasks that write to the displaced one have stopped.
+/// Switches a volume to another copy, and waits until the tasks that write to the previous one have stopped.
 pub async fn switch_copy(cx: &mut Context, client: &mut Client, name: &str, action: Action) -> Result<()> {
     let current = |listed: pb::ListClusterVolumesResponse| {
         listed.volumes.into_iter().find(|listed| listed.name == name)

@@ -46,7 +46,7 @@ impl Export {
                 "the archive omits paths inside {name} that have their own volumes: {nested}"
             )])?;
         }
-        // An archive gets its name only when it is complete.
+        // The archive gets its final name only when it is complete.
         let create = |path: &PathBuf| {
             let directory =
                 path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(".".as_ref());

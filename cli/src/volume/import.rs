@@ -57,7 +57,7 @@ impl Import {
         }
         let what = || format!("cannot import `{name}`");
         if existing.is_some() {
-            // Only a manager can put the imported files to use.
+            // Only a manager can activate the imported copy.
             client.nodes().await.with_context(what)?;
         }
         let head = pb::ImportVolumeChunk { name: name.clone(), as_stale: exists, ..Default::default() };
@@ -86,7 +86,7 @@ impl Import {
     }
 }
 
-/// Has the daemon store the files, and returns the generation of their copy.
+/// Uploads the files to the daemon, and returns the generation of the new copy.
 async fn upload(
     cx: &mut Context,
     client: &mut Client,
@@ -110,7 +110,7 @@ async fn upload(
     loop {
         let response = match responses.message().await {
             Ok(response) => response.context("the daemon has stopped")?,
-            // An error while reading comes first, because the daemon only saw the archive end early.
+            // A read error takes precedence, because the daemon only saw a truncated archive.
             Err(status) if feeder.is_finished() => {
                 feeder.await?.with_context(unreadable)?;
                 return Err(refused(&status).into());
@@ -174,7 +174,7 @@ async fn await_report(cx: &Context, name: &str, node: &str, generation: u64) -> 
     }
 }
 
-/// The directory of a Docker volume. Docker itself may be stopped or removed already.
+/// The directory of a Docker volume. Docker itself may already be stopped or uninstalled.
 async fn docker_volume(name: &Path) -> Result<PathBuf> {
     let name = name.to_str().filter(|name| rswarm_control::model::is_volume_name(name));
     let name = name.ok_or_else(|| Failure::usage("with --from-docker, SOURCE must be a volume name"))?;

@@ -89,7 +89,7 @@ fn render(
     LISTING.print(&rows, "Name", options)
 }
 
-/// The node, state and details of each copy, and of a home that has reported none.
+/// The node, state and details of each copy, and of a home node that has not reported one.
 fn rows_of(listed: &Listed) -> Vec<(&str, &'static str, Option<&pb::VolumeCopy>)> {
     let single = listed.volume.as_ref().filter(|volume| volume.scope == "single");
     let state = |copy: &Copy| match (copy.copy.as_ref().map(pb::VolumeCopy::location), single) {

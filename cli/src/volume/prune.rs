@@ -51,7 +51,7 @@ impl Prune {
         let mut client = cx.client().await?;
         writeln!(cx.out, "Deleted Volumes:")?;
         for volume in unwanted {
-            // The daemon refuses to remove a volume that a container uses by now.
+            // The daemon rejects the removal if a container has started using the volume in the meantime.
             let request = pb::RemoveVolumeRequest { name: volume.name.clone(), force: true };
             let removed = client.local.remove_volume(request).await.into_message();
             removed.with_context(|| format!("cannot remove `{}`", volume.name))?;

@@ -63,7 +63,7 @@ impl Move {
     }
 }
 
-/// Moves a volume to a node, or to any other if `to` is empty, and waits for that.
+/// Moves a volume to a node, or to any other node if `to` is empty, and waits for the move.
 pub async fn move_to(cx: &mut Context, client: &mut Client, name: &str, to: String) -> Result<()> {
     let moving = cluster::change(client, name, Action::Move(request::Move { to, downtime_max_ns: 0 })).await;
     let moving = moving.with_context(|| format!("cannot move `{name}`"))?;

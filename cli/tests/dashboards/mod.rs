@@ -1,7 +1,7 @@
-//! The questions of dashboards and alerts that people have for Docker Swarm, with the repositories on GitHub that ask
-//! them. The queries are written anew: they have the same metrics, labels and joins, without the dashboards' variables.
+//! Queries from public Docker Swarm dashboards and alerts, with the GitHub repositories that use them. The queries are
+//! rewritten: they have the same metrics, labels and joins, without the dashboards' variables.
 
-/// Queries that find something in each cluster.
+/// Queries that return results in every cluster.
 pub const FILLED: [(&str, &[&str]); 7] = [
     (
         "stefanprodan/swarmprom, services",
@@ -100,7 +100,7 @@ pub const FILLED: [(&str, &[&str]); 7] = [
     ),
 ];
 
-/// Queries that find nothing, and why.
+/// Queries that return no results, and why.
 pub const EMPTY: [(&str, &str, &str); 9] = [
     (
         "stefanprodan/swarmprom, services",
@@ -149,7 +149,7 @@ pub const EMPTY: [(&str, &str, &str); 9] = [
     ),
 ];
 
-/// A query of these lists with the full names of its labels.
+/// Expands the abbreviated label names in a query from these lists.
 pub fn full(query: &str) -> String {
     let query = query.replace("@named", r#"* on (instance) group_left (node_name) node_meta{node_id=~".+"}"#);
     let names = [

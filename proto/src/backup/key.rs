@@ -12,7 +12,7 @@ const PREFIX: &str = "RSWKEY-1-";
 /// 256 bits in base 36.
 const CHARS: usize = 50;
 
-/// The cost of trying a passphrase: RFC 9106's second recommendation.
+/// The Argon2id cost parameters: RFC 9106's second recommended option.
 const COST: pb::Argon2id =
     pb::Argon2id { salt: bytes::Bytes::new(), memory_kib: 64 << 10, passes: 3, lanes: 4 };
 /// The highest cost that is accepted from a file.

@@ -1,14 +1,13 @@
 //! Backups: the whole state of a cluster, including its CA key and its join secrets, as one encrypted file.
 //!
-//! A file consists of: eight bytes of magic; the header's length in four bytes, little-endian; the header, a
-//! message in the clear; SHA-256 of all that; and chunks. Each chunk is its length in four bytes, of which
-//! the top bit marks the last chunk, and that many sealed bytes. This much is the same in every format, so
-//! that an older program can name the version that wrote a newer file. The decrypted chunks are a snapshot
-//! ([`crate::store`]).
+//! A file consists of an 8-byte magic number, the header's length (4 bytes, little-endian), the header as a plaintext
+//! message, the SHA-256 of all that, and the chunks. Each chunk is a 4-byte length, whose top bit marks the last chunk,
+//! followed by that many encrypted bytes. This framing is the same in every format version, so that an older binary
+//! can name the version that wrote a newer file. The decrypted chunks form a snapshot ([`crate::store`]).
 //!
-//! The chunks' key depends on the header, their nonces count them, and the mark of the last chunk is
-//! authenticated, so that any change, reordering or truncation is detected. Bytes are untrusted until their
-//! chunk has been opened, and at most one chunk is held in memory.
+//! The chunk key is derived from the header, the nonce is a chunk counter, and the last-chunk flag is authenticated,
+//! so any modification, reordering or truncation is detected. Bytes are untrusted until their chunk has been
+//! authenticated, and at most one chunk is held in memory.
 
 pub mod key;
 
@@ -25,11 +24,11 @@ use std::io::{self, Read, Write};
 const MAGIC: &[u8; 8] = b"RSWBACK\n";
 /// The format of the chunks' content.
 pub const FORMAT: u32 = 1;
-/// The version of this program.
+/// The version of this binary.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 const HEADER_BYTES_MAX: usize = 4096;
 const SUM_BYTES: usize = 32;
-/// The plain bytes of a chunk.
+/// The plaintext size of a chunk.
 const CHUNK_BYTES: usize = 256 << 10;
 const TAG_BYTES: usize = 16;
 const LAST: u32 = 1 << 31;
@@ -37,7 +36,7 @@ const LAST: u32 = 1 << 31;
 /// The reasons why a file cannot be used as a backup.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unusable {
-    /// The file does not begin with the magic.
+    /// The file does not begin with the magic number.
     #[error("this is not a backup made by `rswarm backup`")]
     Foreign,
     /// The file was written by a newer version, and may contain data that this one would lose.
@@ -45,7 +44,7 @@ pub enum Unusable {
         "the backup was written by rswarm {0}, and this is rswarm {VERSION}: restore it with {0} or newer"
     )]
     Newer(String),
-    /// The file has been changed.
+    /// The file is corrupt or was modified.
     #[error("the backup is corrupt at byte {at}: {what}; use another copy of it")]
     Damaged {
         /// The position in the file.
@@ -127,7 +126,7 @@ fn proof(key: &Key, salt: &[u8]) -> Vec<u8> {
     key.derive(&[b"rswarm backup proof", salt])[..16].to_vec()
 }
 
-/// Whether `version` is later than this program's. A version that cannot be parsed counts as later.
+/// Whether `version` is newer than this binary's. A version that cannot be parsed is treated as newer.
 fn newer(version: &str) -> bool {
     let parts = |text: &str| -> Option<[u64; 3]> {
         let plain = text.split(['-', '+']).next()?;
@@ -146,8 +145,8 @@ fn nonce(chunk: u64) -> Nonce {
     Nonce::assume_unique_for_key(bytes)
 }
 
-/// Writes the backup of a state. The header's format, version, salt, proof and facts about the state are
-/// filled in here. Blocks.
+/// Writes a backup of a state. Fills in the header's format, version, salt, key check value (`proof`) and state
+/// metadata. Blocks.
 ///
 /// # Errors
 /// Errors of `to`.
@@ -299,7 +298,7 @@ impl ChunkDecryptor<'_> {
         Ok(())
     }
 
-    /// The error about the file that caused an error of the snapshot, if there is one.
+    /// Maps a snapshot error to the backup file error that caused it, if there is one.
     fn explain(&self, error: SnapshotError) -> anyhow::Error {
         let SnapshotError::Io(error) = error else {
             return anyhow::Error::new(error).context("the backup is intact, but its state cannot be read");

@@ -61,7 +61,7 @@ fn head() -> Head {
     })
 }
 
-/// A file with this head, whose chunks contain the given plain bytes.
+/// A file with this header, whose chunks contain the given plaintext.
 fn sealed(head: &Head, chunks: &[&[u8]]) -> Vec<u8> {
     let mut bytes = head.bytes.clone();
     let mut to = ChunkEncryptor { to: &mut bytes, key: head.chunk_key(&key()), chunk: Vec::new(), count: 0 };

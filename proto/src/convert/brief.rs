@@ -1,5 +1,5 @@
-//! Lists for clients that read many objects often. They leave out earlier specs, histories, and specs that were sent
-//! with another task.
+//! Brief lists, for clients that frequently read many objects. They omit previous specs, histories, and specs that
+//! were already sent with another task.
 
 use super::task::{task, without_spec_and_history};
 use super::{Invalid, OnWire, field, required};
@@ -10,8 +10,8 @@ use rswarm_control::model::{PendingSpec, Service, ServiceSpec, Task, TaskSpec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A service with the newest `previous_max` of its earlier specs. With `without_tasks` there is none of them, and the
-/// spec of the tasks is empty.
+/// A service with the newest `previous_max` of its previous specs. With `without_tasks`, it has no previous specs and
+/// an empty task spec.
 pub fn brief_service(service: &Service, previous_max: usize, without_tasks: bool) -> pb::Service {
     let Service {
         id,
@@ -67,13 +67,13 @@ pub fn brief_service(service: &Service, previous_max: usize, without_tasks: bool
     }
 }
 
-/// The bytes of a service's message, by which a client recognises one that has not changed.
+/// A service's encoded message, which a client compares to detect changes.
 pub fn service_bytes(service: &pb::Service) -> Vec<u8> {
     service.encode_to_vec()
 }
 
-/// The tasks of a brief list: without their histories, and with a spec only if it is not that of the last task with
-/// the same service and version.
+/// The tasks of a brief list: without their histories, and with a spec only if it differs from that of the previous
+/// task with the same service and version.
 pub fn brief_tasks<'a>(tasks: impl IntoIterator<Item = &'a Task>) -> Vec<pb::Task> {
     let mut sent: BTreeMap<(ServiceId, u64), &'a Arc<TaskSpec>> = BTreeMap::new();
     let brief = |task: &'a Task| {
@@ -85,7 +85,7 @@ pub fn brief_tasks<'a>(tasks: impl IntoIterator<Item = &'a Task>) -> Vec<pb::Tas
     tasks.into_iter().map(brief).collect()
 }
 
-/// The tasks of a list, brief or not. Those that have a spec in common share it.
+/// The tasks of a brief or full list. Tasks with the same spec share it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tasks(pub Vec<Task>);
 

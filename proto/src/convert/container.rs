@@ -1,4 +1,4 @@
-//! Parts of mounts and limits that messages hold in another form.
+//! Parts of mounts and limits whose wire form differs from the model.
 
 use super::{Invalid, OnWire, Problem, nested};
 use crate::v1 as pb;
@@ -65,7 +65,7 @@ impl OnWire<Option<u64>> for Swap {
     }
 }
 
-// Reading them cannot fail.
+// Decoding them cannot fail.
 nested! { Resources = pb::Resources [or default]; }
 
 impl From<&Resources> for pb::Resources {

@@ -1,4 +1,4 @@
-//! Secrets, configs and credentials, and their bytes.
+//! Secrets, configs and credentials, and their data.
 
 use super::{Invalid, OnWire};
 use crate::v1 as pb;
@@ -16,7 +16,7 @@ impl OnWire<Bytes> for Opaque {
     }
 }
 
-/// The signal; empty for none. Absent, the task is replaced.
+/// The signal; empty for none. If absent, the task is replaced.
 impl OnWire<Option<String>> for OnChange {
     fn to_wire(&self) -> Option<String> {
         match self {

@@ -1,4 +1,4 @@
-//! The conversions that follow from the declarations of stored types (`control/src/declare.rs`).
+//! Conversions generated from the declarations of stored types (`control/src/declare.rs`).
 
 use super::{Invalid, OnWire, at_most, choices, messages, nested, put, required, take};
 use crate::v1::store::change;

@@ -204,13 +204,13 @@ fn address_steps(addresses: &[Ipv4Addr]) -> Vec<i32> {
     addresses.iter().map(|address| address_step(&mut last, *address)).collect()
 }
 
-/// The difference from the last address to this one, which then becomes the last.
+/// Returns the delta from `last` to this address, and updates `last`.
 fn address_step(last: &mut u32, address: Ipv4Addr) -> i32 {
     let address = u32::from(address);
     address.wrapping_sub(std::mem::replace(last, address)).cast_signed()
 }
 
-/// The addresses in a group, from either of the two forms in which it may list them.
+/// The addresses in a group, which may be listed directly or delta-encoded.
 fn network_addresses(group: &pb::TableRows) -> impl Iterator<Item = NetworkAddress> {
     let steps = group.address_steps.iter().scan(0u32, |address, step| {
         *address = address.wrapping_add_signed(*step);

@@ -1,4 +1,4 @@
-//! The forms that fields of the model have in messages, by type.
+//! The wire forms of the model's field types.
 
 use super::{Invalid, Problem};
 use rswarm_control::model::{AddressBlock, Constraint, Preference, Secret, Subnet, Taint, Toleration};
@@ -10,8 +10,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A type that messages hold as `W`: a number, a text, another message, or a tuple if several fields hold it.
-/// Some types have several forms, and the message decides.
+/// A type whose wire form is `W`: a number, a string, another message, or a tuple if it spans several fields.
+/// Some types have several forms, and the message's field type selects one.
 pub(crate) trait OnWire<W>: Sized {
     fn to_wire(&self) -> W;
 
@@ -23,7 +23,7 @@ pub(crate) fn field<M: OnWire<W>, W>(name: &str, wire: W) -> Result<M, Invalid> 
     M::from_wire(wire).map_err(|error| error.within(name))
 }
 
-/// Types that messages hold as they are.
+/// Types whose wire form is the type itself.
 macro_rules! plain {
     ($($type:ty),+) => {$(
         impl OnWire<$type> for $type {
@@ -39,7 +39,7 @@ macro_rules! plain {
 }
 plain!(bool, i32, u32, u64, String);
 
-/// Types that messages hold as text. An empty text is a missing value.
+/// Types that are encoded as strings. An empty string is a missing value.
 macro_rules! texts {
     ($($type:ty),+) => {$(
         impl OnWire<String> for $type {
@@ -69,7 +69,7 @@ macro_rules! texts {
 texts!(ClusterId, ContentId, NetworkId, NodeId, PayloadId, ServiceId, TaskId);
 texts!(AddressBlock, Constraint, IpAddr, Ipv4Addr, Preference, Subnet, Taint, Toleration);
 
-/// Types that messages hold as a number, with the functions in both directions.
+/// Types that are encoded as numbers, with a conversion function for each direction.
 macro_rules! numbers {
     ($($type:ty = $wire:ty: $to:expr, $from:expr;)+) => {$(
         impl OnWire<$wire> for $type {
@@ -102,7 +102,7 @@ numbers! {
     };
 }
 
-/// Numbers for which Protobuf has no type as small.
+/// Integer types that are smaller than any Protobuf type.
 macro_rules! small {
     ($($type:ty),+) => {$(
         impl OnWire<u32> for $type {
@@ -139,7 +139,7 @@ impl OnWire<String> for Box<str> {
     }
 }
 
-/// Pointers, which messages do not have.
+/// Smart pointers, which are encoded as their contents.
 macro_rules! pointers {
     ($($pointer:ident),+) => {$(
         impl<M: OnWire<W>, W> OnWire<W> for $pointer<M> {
@@ -215,7 +215,7 @@ fn each<M: OnWire<W>, W, C: FromIterator<M>>(wire: Vec<W>) -> Result<C, Invalid>
     wire.into_iter().enumerate().map(one).collect()
 }
 
-/// Reads a list whose elements contain the keys by which the model finds them.
+/// Decodes a list into a map, taking each key from its element.
 pub(crate) fn by_key<K: Ord, V: OnWire<W>, W>(
     name: &str,
     wire: Vec<W>,

@@ -1,17 +1,16 @@
-//! Macros that write both conversions between an object and its message from one list of fields. How a field
-//! is converted follows from its type, see [`OnWire`](super::OnWire).
+//! Macros that generate both conversions between an object and its message from one list of fields. A field's type
+//! determines how it is converted; see [`OnWire`](super::OnWire).
 
-/// Writes both conversions between structs and their messages:
+/// Generates both conversions between structs and their messages:
 ///
 /// ```text
 /// Model = pb::Message { field, field [other_name], field [first, second] }
 /// ```
 ///
-/// A closure after the fields checks or completes the object that was read. Further fields of the message stay
-/// empty.
+/// A closure after the fields validates or completes the decoded object. Other fields of the message stay empty.
 ///
-/// If a message is missing in another one, that is an error; with `[or default]`, it means the default. With
-/// `[unless default]`, the default is not sent either.
+/// A missing nested message is an error; with `[or default]`, it means the default. With `[unless default]`, the
+/// default is also omitted when encoding.
 macro_rules! messages {
     ($(
         $model:ident = $wire:ty $([or $default:ident])? $([unless $unset:ident])? {
@@ -56,7 +55,7 @@ macro_rules! put {
 }
 pub(crate) use put;
 
-/// Takes a field out of a message. If it has several parts, its type names the invalid one.
+/// Takes a field out of a message. If it spans several fields, its type names the invalid one.
 macro_rules! take {
     ($wire:ident, $field:ident) => {
         $crate::convert::take!($wire, $field $field)
@@ -70,7 +69,7 @@ macro_rules! take {
 }
 pub(crate) use take;
 
-/// Makes fields of types that have both conversions to a message. `[or default]` and `[unless default]` are as
+/// Lets types that have both conversions to a message be used as fields. `[or default]` and `[unless default]` are as
 /// in [`messages`].
 macro_rules! nested {
     ($($model:ty = $wire:ty $([or $default:ident])? $([unless $unset:ident])?;)*) => {$(
@@ -106,7 +105,7 @@ macro_rules! nested {
 }
 pub(crate) use nested;
 
-/// Writes both conversions between enums without data and their generated counterparts. In a message, zero
+/// Generates both conversions between fieldless enums and their generated counterparts. In a message, zero
 /// stands for a value that is not set; with `[or default]`, it means the default.
 macro_rules! choices {
     ($($model:ty = $wire:ty $([or $default:ident])? { $($name:ident),* $(,)? })*) => {$(
@@ -154,7 +153,7 @@ macro_rules! choices {
 }
 pub(crate) use choices;
 
-/// Makes a message of a pair. With `{ key, .. }`, the second value has all fields except the key.
+/// Converts between a pair and a message. With `{ key, .. }`, the second value has all fields except the key.
 macro_rules! pair {
     (($first:ty, $second:ty) = $wire:ty { $a:ident, $b:ident }) => {
         impl $crate::convert::OnWire<$wire> for ($first, $second) {

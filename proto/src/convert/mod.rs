@@ -1,6 +1,6 @@
 //! Conversions between messages and the model. Conversion to the model checks everything and names the
-//! invalid field; conversion to a message cannot fail. Both directions follow from the declaration of a stored type,
-//! or from one list of fields here, and a new field does not compile until it has a place in a message.
+//! invalid field; conversion to a message cannot fail. Both directions are generated from a stored type's declaration,
+//! or from one list of fields here, and a new field does not compile until it is mapped to a message field.
 
 mod assignment;
 mod brief;

@@ -1,4 +1,4 @@
-//! Options of containers that messages hold in another form.
+//! Container options whose wire form differs from the model.
 
 use super::{Invalid, OnWire, field, pair};
 use crate::v1 as pb;
@@ -19,7 +19,7 @@ impl OnWire<(Vec<String>, Vec<String>, Vec<String>)> for DnsConfig {
     }
 }
 
-/// The user's own profile; empty without a filter.
+/// The custom seccomp profile; empty if filtering is disabled.
 impl OnWire<Option<String>> for Seccomp {
     fn to_wire(&self) -> Option<String> {
         match self {

@@ -1,4 +1,4 @@
-//! Parts of services that messages hold in another form.
+//! Parts of services whose wire form differs from the model.
 
 use super::{Invalid, OnWire, field, pair};
 use crate::v1 as pb;

@@ -1,4 +1,4 @@
-//! The results of applying a set.
+//! The results of applying an apply set, such as a stack.
 
 use super::{OnWire, choices};
 use crate::v1::apply_set_response;

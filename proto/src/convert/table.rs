@@ -1,5 +1,5 @@
 //! Complete endpoint tables. Nodes store them on disk, and those that do not support
-//! [deltas](super::news) receive them. Generations are handled as for assignments.
+//! [deltas](super::delta) receive them. Generations are handled as for assignments.
 
 use super::{Invalid, OnWire, by_key, field, messages, nested, pair};
 use crate::v1 as pb;

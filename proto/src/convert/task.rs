@@ -194,7 +194,7 @@ impl From<&Report> for pb::TaskReport {
     }
 }
 
-/// The report that `node` has sent on its session. The leader decides on times, so those in the message are
+/// Decodes the report that `node` sent in its session. The leader assigns timestamps, so those in the message are
 /// ignored.
 ///
 /// # Errors

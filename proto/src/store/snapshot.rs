@@ -1,9 +1,9 @@
 //! Snapshots of the whole state. They are written and read object by object, so that neither side holds the
 //! state twice.
 //!
-//! A snapshot begins with eight bytes of magic, the last of which is the format's digit. Then follow records,
-//! each with its length in four bytes, little-endian, and a message. The last record contains the number of
-//! those before it. There is no protection against damage here; the log protects the files that it stores.
+//! A snapshot begins with an 8-byte magic number, whose last byte is the format version digit. Records follow, each a
+//! 4-byte little-endian length and a message. The last record contains the number of preceding records. There are no
+//! checksums here; the log protects the files that it stores against corruption.
 
 use crate::convert::{Invalid, OnWire, Problem, field, task, task_without_spec};
 use crate::v1::store as disk;
@@ -28,10 +28,10 @@ pub enum SnapshotError {
     /// The bytes could not be read.
     #[error("cannot read the snapshot")]
     Io(#[from] io::Error),
-    /// The beginning is not that of a snapshot.
+    /// The data does not begin with a snapshot's magic number.
     #[error("this is not a snapshot, or one of a newer format; install a newer rswarm")]
     Format,
-    /// A record is not a message, or is in the wrong place.
+    /// A record is not a valid message, or is out of order.
     #[error("record {record} of the snapshot is corrupt: {why}")]
     Damaged {
         /// The record's number, from 0.

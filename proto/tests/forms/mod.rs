@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 
 /// All fields of all current messages.
 const FIELDS: &str = include_str!(concat!(env!("OUT_DIR"), "/fields.txt"));
-/// Number of random values from which a large one of each kind is chosen.
+/// The number of random values to generate, from which a large one of each kind is chosen.
 const DRAWS: usize = 4000;
 
 fn root() -> PathBuf {
@@ -130,7 +130,7 @@ fn forms_of_proposals_are_read_for_good() {
     }
 }
 
-/// The records of a snapshot. Only the order among those of one kind has a meaning.
+/// The records of a snapshot, by kind. Order matters only among records of the same kind.
 fn by_kind(snapshot: &[u8]) -> BTreeMap<&'static str, Vec<&[u8]>> {
     let (mut rest, mut found) = (&snapshot[8..], BTreeMap::<_, Vec<_>>::new());
     while let Some((length, behind)) = rest.split_first_chunk::<4>() {
@@ -256,7 +256,7 @@ fn to_node() -> BTreeMap<String, Vec<u8>> {
     encoded.map(|bytes| (kind("ToNode", &bytes).to_owned(), bytes)).into()
 }
 
-/// A part of a table's difference in its earlier form, before rows had steps.
+/// A table delta part in its older form, without delta-encoded rows.
 fn without_steps(part: bytes::Bytes) -> bytes::Bytes {
     let mut part = pb::TablePart::decode(part).expect("it was just encoded");
     if let Some(pb::table_part::What::Section(news)) = &mut part.what {
@@ -317,7 +317,7 @@ fn forms_of_sessions_are_read_for_good() {
             Some(What::News(wire)) => {
                 let pieces = pieces(wire).unwrap_or_else(|error| wrong(error));
                 let again: Vec<_> = pieces.iter().map(part).collect();
-                // Before steps existed, rows contained their addresses and slots directly.
+                // In the older form, rows contain their addresses and slots without delta encoding.
                 let said_so = name == "news";
                 wire.parts =
                     again.into_iter().map(|part| if said_so { without_steps(part) } else { part }).collect();

@@ -1,11 +1,11 @@
-//! No field has the level of a release that does not know it: the managers of that release would silently drop
-//! it. `released.txt` has every field and variant of the last release, with its level.
+//! No field may claim the feature level of a release that does not support it: that release's managers would silently
+//! drop it. `released.txt` lists every field and variant of the last release, with its feature level.
 
 use rswarm_control::{each_declared, level};
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// The level of the last release.
+/// The feature level of the last release.
 const RELEASED: u32 = 6;
 
 /// All declared fields and variants, with their levels.

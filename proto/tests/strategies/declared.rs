@@ -1,4 +1,4 @@
-//! The values that follow from the declarations of stored types (`control/src/declare.rs`) and of the state's tables.
+//! Strategies generated from the declarations of stored types (`control/src/declare.rs`) and of the state's tables.
 
 use super::sample::{Sample, wrapped};
 use proptest::prelude::*;
@@ -50,7 +50,7 @@ macro_rules! snapshots {
 }
 each_table!(snapshots);
 
-/// Mends the few values that their types allow, and no cluster has.
+/// Repairs the few values that their types allow but that never occur in a cluster.
 fn valid<T: Any>(mut value: T) -> T {
     fn mend<T: Any>(value: &mut dyn Any, mend: impl FnOnce(&mut T)) {
         value.downcast_mut().map(mend);
@@ -92,7 +92,7 @@ fn valid<T: Any>(mut value: T) -> T {
     value
 }
 
-/// Gives objects different names: no state contains two with the same.
+/// Gives objects unique names, because a state never contains duplicates.
 fn rename<T: Clone>(objects: &mut [Arc<T>], name: fn(&mut T) -> &mut String) {
     for (number, object) in objects.iter_mut().enumerate() {
         *name(Arc::make_mut(object)) = format!("n{number}");

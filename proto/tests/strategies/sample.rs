@@ -1,4 +1,4 @@
-//! Any value of a type, part by part. A type of the model names only its fields, unless not all values are valid.
+//! Generates arbitrary values field by field. A model type only lists its fields, unless some values are invalid.
 
 use proptest::collection::{btree_map, btree_set, vec};
 use proptest::option;
@@ -10,7 +10,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A type of which tests need any valid value.
+/// A type for which tests can generate arbitrary valid values.
 pub trait Sample: Debug + Sized + 'static {
     fn sample() -> BoxedStrategy<Self>;
 }
@@ -25,7 +25,7 @@ macro_rules! samples {
     )+};
 }
 
-/// Pairs within pairs, because proptest's tuples have few places.
+/// Nested pairs, because proptest supports only short tuples.
 macro_rules! nested {
     ($one:tt) => { $one };
     ($one:tt $($rest:tt)+) => { ($one, nested!($($rest)+)) };
@@ -131,12 +131,12 @@ impl<A: Sample, B: Sample, C: Sample> Sample for (A, B, C) {
     }
 }
 
-/// Any content of a type or a variant without field names.
+/// An arbitrary value of a tuple struct or tuple variant.
 pub fn wrapped<T: Sample, W: Debug + 'static>(wrap: fn(T) -> W) -> BoxedStrategy<W> {
     T::sample().prop_map(wrap).boxed()
 }
 
-/// Some of the values that people write as text.
+/// Picks one of these strings and parses it.
 pub fn written<T: FromStr<Err: Debug> + Debug + 'static>(texts: &'static [&'static str]) -> BoxedStrategy<T> {
     prop::sample::select(texts).prop_map(|text| text.parse().expect("it is well formed")).boxed()
 }

@@ -1,4 +1,4 @@
-//! Proposals, events, and what nodes are assigned.
+//! Proposals, events and node assignments.
 
 use super::model::claims;
 use super::sample::{Sample, keyed, wrapped};

@@ -1,4 +1,4 @@
-//! The overlay's tables, and their differences in the order in which they are sent.
+//! The overlay's tables, and their deltas in the order in which they are sent.
 
 use super::sample::{Sample, keyed, wrapped};
 use proptest::collection::{btree_map, vec};
@@ -71,7 +71,7 @@ samples! {
     ];
 }
 
-/// Fewer than `max` pairs, in the order of their first halves and without duplicates.
+/// Fewer than `max` pairs, sorted by key and without duplicates.
 fn pairs<K: Sample + Ord, V: Sample>(max: usize) -> BoxedStrategy<Vec<(K, V)>> {
     btree_map(K::sample(), V::sample(), 0..max).prop_map(|pairs| pairs.into_iter().collect()).boxed()
 }

@@ -3,7 +3,7 @@
 use crate::output::value::Value;
 use std::fmt::Write;
 
-/// The values one after another, with a space between two values if neither is a string.
+/// Concatenates the values, with a space between two values if neither is a string.
 pub(super) fn print(values: &[Value]) -> String {
     let mut text = String::new();
     for (index, value) in values.iter().enumerate() {
@@ -31,7 +31,7 @@ struct Spec {
     precision: Option<usize>,
 }
 
-/// Replaces the verbs of `format` by the values.
+/// Replaces the verbs in `format` with the values.
 pub(super) fn printf(format: &str, values: &[Value]) -> String {
     let mut out = String::new();
     let mut values = values.iter();

@@ -66,7 +66,7 @@ fn push_text(tokens: &mut Vec<Located>, at: usize, text: &str) {
     }
 }
 
-/// Whether an opening is followed by the trim marker `- `.
+/// Whether an opening delimiter is followed by the trim marker `- `.
 fn is_trim_marker_after(rest: &str) -> bool {
     rest.strip_prefix('-').is_some_and(|rest| rest.starts_with(char::is_whitespace))
 }

@@ -1,5 +1,4 @@
-//! The template language of `--format`: that of Go's text/template, as far as it applies to values without
-//! methods.
+//! The template language of `--format`: the subset of Go's text/template that applies to values without methods.
 
 mod escapes;
 mod eval;

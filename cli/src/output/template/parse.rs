@@ -140,7 +140,7 @@ impl Parser<'_> {
         Ok((block, end))
     }
 
-    /// Parses one action, after its opening.
+    /// Parses one action, after its opening delimiter.
     fn action(&mut self, block: &mut Block) -> Result<Option<End>, SyntaxError> {
         let at = self.at();
         let Some(Token::Word(word)) = self.peek().cloned() else {

@@ -29,7 +29,7 @@ pub fn synonym_in_group(group: &Command, unknown: &str) -> Option<String> {
     Some(format!("did you mean `{}`?", known(group, meant)?.get_name()))
 }
 
-/// The command whose words are typed in the other order: `service rm` for `delete service`.
+/// Suggests the command with its words in the reverse order: `service rm` for `delete service`.
 pub fn reversed(root: &Command, unknown: &str, next: &str) -> Option<String> {
     let single = next.strip_suffix('s').filter(|single| known(root, single).is_some());
     let group = known(root, single.unwrap_or(next))?;

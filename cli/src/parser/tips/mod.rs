@@ -18,7 +18,7 @@ const CONFLICTS: &str = include_str!("conflicts.txt");
 /// Commands that are never suggested as a correction.
 const NEVER_SUGGESTED: [&str; 6] = ["down", "drill", "leave", "rejoin", "restore", "update"];
 
-/// Replaces the parser's tips by ours.
+/// Replaces clap's tips with ours.
 pub fn replace(mut error: Error, root: &Command, args: &[OsString]) -> Error {
     if error.source().is_some_and(|cause| cause.to_string().contains("invalid digit")) {
         let tip = "expected an integer, such as 3";
@@ -31,7 +31,7 @@ pub fn replace(mut error: Error, root: &Command, args: &[OsString]) -> Error {
         _ => return error,
     };
     let Some(ContextValue::String(unknown)) = unknown else { return error };
-    // Of an option that excludes another, the value's description follows.
+    // For conflicting options, clap appends the value name to the option.
     let unknown = unknown.split(' ').next().unwrap_or_default();
     let (path, command) = command_before(unknown, root, args);
     let tip = match error.kind() {
@@ -48,7 +48,7 @@ pub fn replace(mut error: Error, root: &Command, args: &[OsString]) -> Error {
     error
 }
 
-/// The command that the words before `unknown` lead to, and its path: `service update`.
+/// The command that the words before `unknown` select, and its path: `service update`.
 fn command_before<'a>(unknown: &str, root: &'a Command, args: &[OsString]) -> (String, &'a Command) {
     let (mut path, mut command) = (Vec::new(), root);
     let before = args.iter().skip(1).map(|word| word.to_string_lossy());
@@ -61,7 +61,7 @@ fn command_before<'a>(unknown: &str, root: &'a Command, args: &[OsString]) -> (S
     (path.join(" "), command)
 }
 
-/// Groups of Docker that do not exist here, and whose commands have the same tips without them.
+/// Docker command groups whose subcommands get the same tips as the top-level commands of the same name.
 const GROUPS: [&str; 2] = ["compose", "container"];
 
 fn of_command(
@@ -118,7 +118,7 @@ fn of_option(path: &str, unknown: &str, command: &Command) -> Option<String> {
         .or_else(|| Some(format!("did you mean `--{}`?", names.find(|known| is_typo(name, known))?)))
 }
 
-/// Whether the command has the options that a tip for any command names.
+/// Whether the command has all the options that a generic tip mentions.
 fn fits(tip: &str, command: &Command) -> bool {
     let named = tip.split('`').skip(1).step_by(2).filter_map(|code| code.strip_prefix("--"));
     let names: Vec<&str> = command.get_arguments().filter_map(Arg::get_long).collect();
@@ -255,7 +255,7 @@ mod tests {
             ("rswarm node add n2", "`rswarm join-token worker` prints"),
             ("rswarm stack show shop", "`rswarm stack services STACK`"),
             ("rswarm context use default", "contexts belong to the Docker CLI"),
-            // The commands that are called so do more than was meant.
+            // The commands with these names would do more than the user intended.
             ("rswarm node leave n1", "none"),
             ("rswarm service down web", "none"),
         ] {

@@ -15,7 +15,7 @@ use std::time::Instant;
 const CONCURRENCY: usize = 64;
 
 impl Options {
-    /// Whether as little as possible is printed.
+    /// Whether output is kept to a minimum.
     pub fn is_quiet(&self) -> bool {
         self.quiet
     }
@@ -34,7 +34,7 @@ pub struct Awaited {
 }
 
 impl Awaited {
-    /// A service that is to run its spec of this version and revision. Revision 0 accepts any.
+    /// A service that must converge on this version and revision of its spec. Revision 0 accepts any.
     pub fn changed(name: &str, version: u64, revision: u64) -> Self {
         let request = pb::WatchServiceRequest {
             service: name.into(),
@@ -53,7 +53,7 @@ impl Awaited {
         awaited
     }
 
-    /// A service that was removed, and whose tasks are to stop.
+    /// A removed service whose tasks must stop.
     pub fn removed(name: &str, id: &str) -> Self {
         let request = pb::WatchServiceRequest { service: id.into(), removal: true, ..Default::default() };
         Self { name: name.into(), request }
@@ -63,7 +63,7 @@ impl Awaited {
 /// Waits for all services. If one fails, the others are still waited for.
 ///
 /// # Errors
-/// If a service will not run as specified without another request, or not in time, or if the user interrupts. Of
+/// If a service cannot converge without another request, the wait times out, or the user interrupts. If there are
 /// several errors, the one with the most significant exit code is returned, and the others are printed.
 pub async fn all(
     cx: &mut Context,
@@ -173,7 +173,7 @@ fn record_progress(
     verdict(&service.name, last, service.request.removal)
 }
 
-/// The services that have not settled, each with its last message.
+/// The services that have not converged, each with its latest progress message.
 type Waiting = BTreeMap<usize, (Awaited, pb::ServiceProgress)>;
 
 /// The lines about a service and its tasks.

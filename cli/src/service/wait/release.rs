@@ -11,10 +11,10 @@ use tonic::Code;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Waits until a release has ended. Its command began to wait at `started`.
+/// Waits until a release has finished. `started` is when the command began to wait.
 ///
 /// # Errors
-/// If the release has not succeeded, or not in time.
+/// If the release did not succeed, or the wait timed out.
 pub async fn release(
     client: &mut Client,
     (owner, number): (&str, u64),

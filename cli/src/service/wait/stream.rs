@@ -8,7 +8,7 @@ use tonic::{Code, Status, Streaming};
 
 /// How long to keep waiting without contact with a leader.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause before another attempt.
+/// The delay before a retry.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Retries calls until the cluster has been unreachable for too long.
@@ -18,10 +18,10 @@ pub(super) struct Retries {
 }
 
 impl Retries {
-    /// Pauses before another attempt.
+    /// Sleeps before a retry.
     ///
     /// # Errors
-    /// If another attempt would fail in the same way, or there have been enough of them.
+    /// If the error is not transient, or the cluster has been unreachable for too long.
     pub(super) async fn after(&mut self, status: &Status) -> Result<(), Failure> {
         let is_transient = matches!(
             status.code(),
@@ -45,7 +45,7 @@ struct Watch {
     stream: Option<Streaming<pb::ServiceProgress>>,
 }
 
-/// The messages about a service, up to the first that ends its wait.
+/// A service's progress messages, up to the first final one.
 pub(super) fn messages(
     client: Client,
     request: pb::WatchServiceRequest,
