@@ -94,7 +94,7 @@ impl Certificates {
 impl CertificateIndex {
     fn update(names: &ArcSwap<Self>, sources: &Mutex<Vec<Certificate>>, certificates: &[Certificate]) {
         let mut sources = sources.lock().unwrap_or_else(PoisonError::into_inner);
-        // Most tables only change tasks, which must not wait for thousands of keys.
+        // Most table updates change only tasks, and must not wait for thousands of keys to be reloaded.
         if *sources != certificates {
             names.store(Arc::new(Self::new(certificates, load_key)));
             *sources = certificates.to_vec();
@@ -281,7 +281,7 @@ mod tests {
         assert!(check_key_pair(&pem).expect_err("it is not for servers").to_string().contains("serverAuth"));
     }
 
-    /// A certificate until this year, also in DER.
+    /// A certificate that expires in `year`, along with its DER encoding.
     fn valid_until(year: i32, host: &str) -> (Vec<u8>, Certificate) {
         let key = rcgen::KeyPair::generate().expect("a key");
         let mut params = rcgen::CertificateParams::new([host.to_owned()]).expect("a name");

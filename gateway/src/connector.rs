@@ -115,7 +115,7 @@ impl Connector {
         }
     }
 
-    /// Prepares for the networks of a table. Returns those whose existing connections are dead.
+    /// Tracks the networks of a new table. Returns the networks whose existing connections are dead.
     pub(crate) fn track(&self, table: &Table) -> BTreeSet<u32> {
         match self {
             Self::Daemon(daemon) => {

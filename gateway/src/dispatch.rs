@@ -178,7 +178,7 @@ impl Gateway {
     }
 }
 
-/// The route of a request. One that only has a route with TLS is redirected there.
+/// Finds the route of a request. A plain HTTP request that matches only a TLS route is redirected to HTTPS.
 fn find_route<'v>(
     view: &'v View,
     routed: &rswarm_routes::Request<'_>,

@@ -1,5 +1,5 @@
-//! One request after its route is known: its middlewares, the task's response, and what the client gets instead if there
-//! is none.
+//! Handles a routed request: runs its middlewares, forwards it to a task, and builds an error response if no task
+//! responds.
 
 use crate::body::{Body, BodyError, GuardedBody, empty, error};
 use crate::dispatch::Client;
@@ -20,14 +20,14 @@ use hyper::body::Incoming;
 use rswarm_routes::{Protocol, Route};
 use std::sync::Arc;
 
-/// A response that the gateway gives instead of a task's.
+/// A response that the gateway generates itself instead of forwarding the request.
 pub(crate) type EarlyResponse = Box<Response<Body>>;
 
 /// Marks the response to a request whose client has given up.
 #[derive(Clone, Copy)]
 pub(crate) struct Aborted;
 
-/// A request while middlewares change it.
+/// A request that is passing through its route's middlewares.
 pub(crate) struct Exchange<'a> {
     pub(crate) gateway: &'a Gateway,
     pub(crate) view: &'a View,
@@ -83,7 +83,7 @@ impl<'a> Exchange<'a> {
             let mut response = response.map(|_| empty());
             headers::strip(response.headers_mut());
             upgrade.accept(&mut response, protocol);
-            // A connection of HTTP/2 is not idle as long as one of its streams is a tunnel.
+            // An HTTP/2 connection is not idle while one of its streams is a tunnel.
             let busy = upgrade.is_stream.then(|| self.client.activity.begin());
             tunnel::open(upgrade.client_side, task_side, (guard, self.client.permit.clone(), busy));
             response
@@ -98,7 +98,7 @@ impl<'a> Exchange<'a> {
         Ok(response)
     }
 
-    /// Takes the request, in the form that the task gets.
+    /// Takes the request and converts it into the upstream request for the task.
     fn upstream_request(&mut self, route: &Route) -> Result<Request<Body>, EarlyResponse> {
         let mut request = std::mem::replace(&mut self.request, Request::new(empty()));
         let (uri, path) = (request.uri(), if self.path.is_empty() { "/" } else { &self.path });
@@ -148,7 +148,7 @@ impl<'a> Exchange<'a> {
         }
     }
 
-    /// The response to a request that no task has responded to. It blames the client if its body broke.
+    /// The error response when no task has responded. It is a client error if the request body failed.
     fn failed(&self, failure: Failure) -> EarlyResponse {
         Box::new(match (self.upload.as_ref().and_then(|upload| upload.error()), failure) {
             (Some(UploadError::TimedOut), _) => error(StatusCode::REQUEST_TIMEOUT, ""),

@@ -1,4 +1,4 @@
-//! Forward authentication: another service sees the headers of each request, and decides whether it gets through.
+//! Forward authentication: another service receives the headers of each request, and allows or denies it.
 
 use crate::body::{empty, error};
 use crate::exchange::{EarlyResponse, Exchange, forward_response};
@@ -34,7 +34,7 @@ impl Exchange<'_> {
         header_map.remove(CONTENT_LENGTH);
         header_map.remove(EXPECT);
         headers::set(header_map, "x-forwarded-method", self.request.method().as_str());
-        // The service must see the path that the task will, not another spelling of it.
+        // The service must see the same normalized path as the task.
         let query = self.target.find('?').map_or("", |at| &self.target[at..]);
         headers::set(header_map, "x-forwarded-uri", &format!("{}{query}", self.path));
         forward::address(&mut check, *target, authority, path.parse().map_err(|_| failed())?);

@@ -1,4 +1,4 @@
-//! The counters of rate limits and concurrency limits. Each node counts for itself.
+//! Rate limiters and concurrency limiters. Their counters are local to each node.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -30,7 +30,7 @@ impl Limiters {
         let (key, now) = (self.hasher.hash_one(key), Instant::now());
         let mut arrivals = self.arrivals.lock().unwrap_or_else(PoisonError::into_inner);
         if arrivals.len() >= CLIENTS_MAX {
-            // Forgets idle clients, and then others, so that this is rare even if all are active.
+            // Evicts idle clients first, then active ones, so that eviction is rare even if all clients are active.
             let mut kept = 0;
             arrivals.retain(|_, arrival| {
                 kept += usize::from(*arrival > now);

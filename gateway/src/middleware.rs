@@ -1,4 +1,4 @@
-//! Runs the middlewares of a route: each on the request, and some again on the response, in reverse order.
+//! Runs a route's middlewares on the request, and their response steps in reverse order on the response.
 
 use crate::body::{Body, error, reply};
 use crate::exchange::{EarlyResponse, Exchange};
@@ -12,7 +12,7 @@ use rswarm_routes::{BasicAuth, ClientKey, Cors, HeaderChanges, Limit, Maintenanc
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// The page of a route in maintenance that has none of its own.
+/// The default page for a route in maintenance mode.
 const MAINTENANCE_PAGE: &str = "<!doctype html><meta name=viewport content=\"width=device-width\">\
     <title>Down for maintenance</title><h1>Down for maintenance</h1><p>Please try again later.</p>";
 
@@ -25,7 +25,7 @@ pub(crate) enum ResponseStep<'a> {
 }
 
 impl<'a> Exchange<'a> {
-    /// Runs a middleware on the request. An error is the response that it gives instead of a task.
+    /// Runs a middleware on the request. `Err` holds a response to send instead of forwarding the request.
     pub(crate) async fn run_middleware(&mut self, middleware: &'a Middleware) -> Result<(), EarlyResponse> {
         let reject = |status, detail| Err(Box::new(error(status, detail)));
         let status = |code| StatusCode::from_u16(code).unwrap_or(StatusCode::FORBIDDEN);

@@ -52,7 +52,7 @@ impl<'a> Origin<'a> {
         let is_from_trusted_proxy = settings.trusts(arrival.peer);
         let scheme =
             header_map.get(SCHEME).filter(|_| is_from_trusted_proxy).and_then(|scheme| scheme.to_str().ok());
-        // Each proxy may have added its own; the first is the client's.
+        // Each proxy may have appended a scheme; the first one is the client's.
         let scheme = scheme.map(|schemes| schemes.split(',').next().unwrap_or_default().trim());
         let is_tls = scheme.map_or(arrival.is_tls, |scheme| ["https", "wss"].contains(&scheme));
         let mut forwarded = Vec::new();
@@ -138,7 +138,7 @@ pub(crate) fn client(peer: IpAddr, header_map: &HeaderMap, settings: &GatewaySet
     client
 }
 
-/// An address, which some proxies write with its port.
+/// Parses an IP address, to which some proxies append a port.
 fn address(text: &str) -> Option<IpAddr> {
     let with_port = || text.parse::<SocketAddr>().ok().map(|address| address.ip());
     text.parse::<IpAddr>().ok().or_else(with_port).map(|address| address.to_canonical())
@@ -148,7 +148,7 @@ fn address(text: &str) -> Option<IpAddr> {
 mod tests {
     use super::*;
 
-    /// A head with these fields, as a task gets it from a peer. `10.0.0.0/8` is trusted.
+    /// The headers that a task receives when `peer` sends a request with these headers. `10.0.0.0/8` is trusted.
     fn introduced(peer: &str, is_tls: bool, fields: &[(&'static str, &'static str)]) -> HeaderMap {
         let mut header_map = HeaderMap::new();
         for (name, value) in fields {

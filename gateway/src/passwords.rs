@@ -22,7 +22,7 @@ const CONCURRENT_CHECKS_MAX: usize = 2;
 
 /// Verifies passwords, and caches the successful checks.
 pub(crate) struct Passwords {
-    /// By the digest of password and hash.
+    /// Successful checks, keyed by the digest of the password and the hash.
     cache: Mutex<BTreeMap<[u8; 32], Instant>>,
     /// A queue for each hash, so that an attack on one password does not delay the others.
     queues: Mutex<BTreeMap<String, Arc<Semaphore>>>,
@@ -48,7 +48,7 @@ impl Passwords {
         self.cache().get(cache_key).is_some_and(|since| since.elapsed() < CACHE_TTL)
     }
 
-    /// The queue for a hash, of which one password is checked at a time.
+    /// The queue for a hash. Only one password is checked against each hash at a time.
     fn queue(&self, hash: &str) -> Arc<Semaphore> {
         let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
         queues.retain(|_, queue| Arc::strong_count(queue) > 1);
@@ -140,7 +140,7 @@ mod tests {
         for _ in 0..1_000 {
             assert_eq!(passwords.user(&head("ann", "secret"), &auth).await.as_deref(), Some("ann"));
         }
-        // As many checks of this hash, which is the cheapest of its kind, take a second.
+        // Without the cache, this many checks would take a second, even at this hash's minimum cost.
         assert!(began.elapsed().as_millis() < 500, "{:?}", began.elapsed());
     }
 
@@ -155,7 +155,7 @@ mod tests {
             let (passwords, auth) = (passwords.clone(), auth.clone());
             guesses.spawn(async move { passwords.user(&head("ann", &number.to_string()), &auth).await });
         }
-        // They begin before the next task goes on.
+        // Lets the spawned checks start first.
         tokio::task::yield_now().await;
         assert_eq!(passwords.user(&head("bob", "secret"), &auth).await.as_deref(), Some("bob"));
         let checked = std::iter::from_fn(|| guesses.try_join_next()).count();

@@ -192,7 +192,7 @@ impl AsyncWrite for PeekedStream {
 mod tests {
     use super::*;
 
-    /// A head of version 2 with this command, family and rest.
+    /// A version 2 header with this command, address family and payload.
     fn binary(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
         let length = u16::try_from(rest.len()).expect("it is short").to_be_bytes();
         [V2_SIGNATURE, &[command, family], &length, rest].concat()

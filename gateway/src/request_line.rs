@@ -1,5 +1,5 @@
-//! Percent-encodes the characters in an HTTP/1 request target that scripts and devices send as they are, and that nginx and
-//! Traefik accept, but hyper's parser does not.
+//! Percent-encodes characters that scripts and devices send unescaped in an HTTP/1 request target. nginx and Traefik
+//! accept them, but hyper's parser does not.
 
 use std::fmt::Write as _;
 
@@ -16,7 +16,7 @@ pub(crate) enum RequestLine {
 }
 
 impl RequestLine {
-    /// Follows the next bytes of the request. Returns their replacement if any need to be encoded.
+    /// Scans the next bytes of the request. Returns their replacement if any need to be encoded.
     pub(crate) fn encode(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
         let mut start = 0;
         if *self == Self::Start {

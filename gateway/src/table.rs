@@ -12,7 +12,7 @@ pub struct Table {
     pub services: Vec<Service>,
     /// The certificates.
     pub certificates: Vec<Certificate>,
-    /// Those that users have added, which take precedence while they are valid.
+    /// The user-supplied certificates, which take precedence while they are valid.
     pub own_certificates: Vec<Certificate>,
     /// The responses to ACME HTTP-01 challenges.
     pub answers: Vec<HttpChallenge>,

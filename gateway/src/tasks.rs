@@ -118,7 +118,7 @@ impl ConnectionPool {
         }
     }
 
-    /// Closes expired connections, and those to targets for which `counts` returns false.
+    /// Closes expired connections, and those to targets for which `is_active` returns false.
     pub(crate) fn sweep(&self, is_active: impl Fn(&UpstreamTarget) -> bool) {
         self.all().retain(|upstream, idle| {
             idle.retain(|(since, open)| match &open.sender {

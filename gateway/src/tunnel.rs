@@ -102,7 +102,7 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex, split};
 
-    /// Sends bytes and the end, and returns what comes until the other end.
+    /// Sends `bytes` followed by EOF, and returns everything received until the peer's EOF.
     async fn talk(stream: DuplexStream, bytes: Vec<u8>) -> Vec<u8> {
         let (mut read, mut write) = split(stream);
         let send = async {

@@ -20,7 +20,7 @@ const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// client has read the response.
 const LINGER: Duration = Duration::from_secs(10);
 
-/// Why a body did not arrive whole.
+/// Why a request body is incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum UploadError {
     TimedOut,
@@ -28,7 +28,7 @@ pub(crate) enum UploadError {
     TooLarge,
 }
 
-/// The state of a body that its request's handler shares.
+/// The state of a request body, shared with the request handler.
 #[derive(Debug)]
 pub(crate) struct Upload {
     limit: AtomicU64,

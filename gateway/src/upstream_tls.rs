@@ -1,5 +1,5 @@
-//! TLS to tasks that speak only HTTPS. Their certificates are not verified: they are usually self-signed, and the overlay
-//! network has already authenticated the task's node.
+//! TLS to tasks that speak only HTTPS. Their certificates are not verified: they are usually self-signed, and the
+//! overlay network has already authenticated the task's node.
 
 use crate::connector::Stream;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

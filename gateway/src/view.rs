@@ -39,7 +39,7 @@ pub(crate) struct Task {
     /// Counts the requests of the task's version.
     pub(crate) counters: Arc<Counters>,
     load: Arc<AtomicUsize>,
-    /// When a connection last found no route to the task. Without a quorum, no table says that its node is lost.
+    /// When the task was last found unreachable. Without a quorum, no table update reports that its node is lost.
     unreachable_at: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -191,7 +191,7 @@ mod tests {
         let busy = web(&view).tasks[0].clone();
         let load = busy.begin();
         let next = View::new(&table(&[2, 1, 3]), &view);
-        // The busy task is the second of the two at first, and then the first.
+        // The busy task is the second of the two candidates in one case, and the first in the other.
         for number in [0, 1 << 32] {
             let chosen = web(&next).choose(number, &[]).expect("a task");
             assert_ne!(chosen.endpoint, busy.endpoint);

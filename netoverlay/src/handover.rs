@@ -16,7 +16,7 @@ pub type Sockets = BTreeMap<String, OwnedFd>;
 /// A socket that is not claimed by then is closed: its container has exited, or its port is no longer published.
 pub(crate) const CLAIM_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The sockets left by the previous overlay, and later those left to the next one.
+/// The sockets inherited from the previous overlay, and later those handed over to the next one.
 #[derive(Debug)]
 pub(crate) struct Handover {
     sockets: Mutex<Sockets>,
@@ -24,18 +24,18 @@ pub(crate) struct Handover {
 }
 
 impl Handover {
-    /// Starts with the sockets that were left. A socket is left to the next overlay only if `stop` is why it
-    /// is no longer used.
+    /// Starts with the inherited sockets. A socket is handed over to the next overlay only if it is released after
+    /// `stop` was canceled.
     pub fn new(sockets: Sockets, stop: CancellationToken) -> Self {
         Self { sockets: Mutex::new(sockets), stop }
     }
 
-    /// The socket for `what`, if one was left.
+    /// Takes the inherited socket for `what`, if any.
     pub fn take<S: From<OwnedFd>>(&self, what: &str) -> Option<S> {
         self.sockets.lock().unwrap_or_else(PoisonError::into_inner).remove(what).map(S::from)
     }
 
-    /// Leaves `socket` to the next overlay if this one stops.
+    /// Hands `socket` over to the next overlay if this one is shutting down.
     pub fn leave(&self, what: String, socket: &impl AsFd) {
         if !self.stop.is_cancelled() {
             return;

@@ -83,7 +83,7 @@ pub trait Connect: Send + Sync + 'static {
     ) -> io::Result<Vec<std::net::TcpStream>>;
 }
 
-/// A connection being made.
+/// A connection attempt in progress.
 pub type Connecting = Pin<Box<dyn Future<Output = io::Result<TcpStream>> + Send>>;
 
 /// The state of a published port on this node.
@@ -118,7 +118,7 @@ pub(crate) struct Ingress {
     pub view: watch::Receiver<View>,
     pub ports: Ports,
     pub tracker: TaskTracker,
-    /// The tasks that accept connections, and those that serve them to the end.
+    /// Tracks the tokio tasks that accept and serve connections.
     pub serving: TaskTracker,
     /// Canceled when no new connections are accepted.
     pub closing: CancellationToken,

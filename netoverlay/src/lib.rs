@@ -1,8 +1,8 @@
-//! Packets and connections between the nodes of a cluster.
+//! The overlay network, which carries packets and connections between the nodes of a cluster.
 //!
-//! The pure half ([`table`], [`decide`]) says what is routable and what happens to a packet, a name or a
-//! connection; the other half carries it out: [`peer`] between the nodes, [`device`] and [`network`] in the
-//! kernel, [`ingress`] and `resolver` for published ports and names. [`Overlay`] is all of it.
+//! The sans-IO modules ([`table`], [`decide`]) define what is routable and how packets, DNS names and connections are
+//! handled. The others do the I/O: [`peer`] between nodes, [`device`] and [`network`] in the kernel, [`ingress`] for
+//! published ports and `resolver` for DNS. [`Overlay`] ties them together.
 
 pub mod decide;
 pub mod device;

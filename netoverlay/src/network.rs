@@ -1,4 +1,4 @@
-//! Overlay networks on this node: a namespace each, containers attached, virtual IPs rendered.
+//! Overlay networks on this node: one namespace per network, with its attached containers and virtual IP rules.
 //!
 //! A network's namespace holds its gateway address (on `lo`), one veth per container with proxy ARP, and the
 //! TUN [`TUN_NAME`] that leads to the other nodes: no bridge, no flooding. Everything is found by name, so a
@@ -49,9 +49,9 @@ pub const TUN_NAME: &str = "ov0";
 
 /// Marks packets for sockets bound to a client's address; see [`Network::connect_from`].
 const TRANSPARENT_MARK: u32 = 1;
-/// The routing table that takes such packets to this namespace.
+/// The routing table that delivers such packets locally.
 const TRANSPARENT_TABLE: u32 = 100;
-/// The routing table of routes that name none.
+/// The default routing table.
 const MAIN_TABLE: u32 = 254;
 const TRANSPARENT_PRIORITY: u32 = 100;
 /// A gateway's connection is closed if its task's node is unresponsive for this long.
@@ -85,7 +85,7 @@ impl Spec {
         u32::from(address) & mask == u32::from(self.subnet) & mask
     }
 
-    /// The first address of the subnet, in which the gateway must be.
+    /// The first address of the subnet. Fails if the gateway is outside the subnet.
     fn checked_subnet(&self) -> Result<Ipv4Addr> {
         let mask = self.mask();
         let first = u32::from(self.subnet) & mask;
@@ -147,19 +147,18 @@ pub struct Network {
 }
 
 impl Network {
-    /// Makes the network, or what is missing of it, and opens its TUN: the descriptors, one for each queue,
-    /// carry the packets for other nodes (see [`tun::open`]).
+    /// Creates the network or its missing parts, and opens its TUN. The descriptors, one per queue, carry the packets
+    /// for other nodes (see [`tun::open`]).
     ///
     /// Fails with `EBUSY` while another process holds the TUN, and with `InvalidInput` if the gateway is not
-    /// within the subnet. In a user namespace to which the machine denies the device there is no TUN, and no
-    /// descriptor: the network is then local to this node.
+    /// within the subnet. In a user namespace without access to the TUN device, no descriptors are returned and the
+    /// network is local to this node.
     pub async fn ensure(spec: Spec) -> Result<(Self, Vec<OwnedFd>)> {
         spec.checked_subnet()?;
         let netns = Netns::ensure(&spec.pin)?;
         let links = Links::open(&netns)?;
         let queues = match open_tun(&spec, &netns, &links).await {
-            // An ordinary user, on a machine that reserves the device for root. Published ports work
-            // nevertheless.
+            // Rootless mode on a host that restricts the device to root. Published ports still work.
             Err(error) if is_inside_user_namespace() && error.errno() == Some(libc::EACCES) => {
                 tracing::warn!(%error, "containers on this network cannot reach containers on other nodes");
                 Vec::new()
@@ -174,7 +173,7 @@ impl Network {
     }
 
     /// Corrects the namespace's settings, addresses and routes where they differ. Fails if the TUN is gone;
-    /// then the network has to be made again.
+    /// the network must then be recreated.
     pub async fn settle(&self) -> Result<()> {
         let Self { spec, netns, links, tun, .. } = self;
         *self.swept.lock().unwrap_or_else(PoisonError::into_inner) = None;
@@ -221,7 +220,7 @@ impl Network {
         if *tun {
             netns.set_sysctls(&[
                 (&format!("net/ipv4/conf/{TUN_NAME}/rp_filter"), "0"),
-                // The gateways of all nodes have one address, from which they report what cannot be delivered.
+                // The gateway address is the same on all nodes, so their ICMP errors arrive from a local address.
                 (&format!("net/ipv4/conf/{TUN_NAME}/accept_local"), "1"),
             ])?;
             links.ensure_mtu(TUN_NAME, spec.mtu).await?;
@@ -239,13 +238,13 @@ impl Network {
         links.ensure_route(&local).await
     }
 
-    /// Removes the network pinned at `pin`, with its TUN and the containers' links in it, if it is there.
+    /// Removes the network pinned at `pin`, if it exists, along with its TUN and the containers' links.
     pub async fn remove(pin: &Path) -> Result<()> {
         // An open descriptor must not keep the device, and with it the namespace, alive.
         remove_with_links(pin, |link| link.name != "lo" && !link.kind.is_empty()).await
     }
 
-    /// The properties that the network was made with.
+    /// The spec that the network was created with.
     pub fn spec(&self) -> &Spec {
         &self.spec
     }
@@ -385,14 +384,14 @@ impl Network {
             let socket =
                 Socket::new(Domain::IPV4, Type::STREAM.nonblocking().cloexec(), Some(Protocol::TCP))?;
             socket.set_ip_transparent_v4(true)?;
-            // A restart of a daemon takes less time. `TCP_USER_TIMEOUT` would also end an upload that a task is slow to
-            // read, so unacknowledged data is bounded by `tcp_retries2` instead.
+            // Long enough to survive a daemon restart. `TCP_USER_TIMEOUT` would also abort an upload that a task reads
+            // slowly, so unacknowledged data is bounded by `tcp_retries2` instead.
             let probes = TcpKeepalive::new()
                 .with_time(KEEPALIVE_TIMEOUT / 4)
                 .with_interval(KEEPALIVE_TIMEOUT / 4)
                 .with_retries(3);
             socket.set_tcp_keepalive(&probes)?;
-            // Each task may get as many connections as there are ports.
+            // Makes the whole ephemeral port range available for each task.
             setsockopt(&socket, IpBindAddressNoPort, &true)?;
             socket.bind(&SocketAddrV4::new(own, 0).into())?;
             io::Result::Ok(socket.into())
@@ -419,7 +418,7 @@ impl Network {
     }
 }
 
-/// Removes the namespace pinned at `pin`, if it is there, and first those of its links that `should_remove` selects.
+/// Deletes the links that `should_remove` selects, and then the namespace pinned at `pin`, if it exists.
 async fn remove_with_links(pin: &Path, should_remove: fn(&Link) -> bool) -> Result<()> {
     match Netns::open(pin) {
         Ok(netns) => {
@@ -442,8 +441,8 @@ fn near_link(sandbox: &str, link: &str) -> String {
     short_name(NEAR_PREFIX, &format!("{sandbox}/{link}"))
 }
 
-/// A link name of at most 15 bytes: the prefix, of one or two, and 13 letters made of all 64 bits of a hash of
-/// `id` (FNV-1a). It is the same after a restart and on every build.
+/// A link name of at most 15 bytes: a prefix of one or two bytes, and 13 characters that encode the 64-bit FNV-1a hash
+/// of `id`. It is stable across restarts and builds.
 fn short_name(prefix: &str, id: &str) -> String {
     const LETTERS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
     let hash = id.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
@@ -462,7 +461,7 @@ fn segments_max(mtu: u32) -> u32 {
 async fn open_tun(spec: &Spec, netns: &Netns, links: &Links) -> Result<Vec<OwnedFd>> {
     let options = tun::Options { queues: spec.queues, ..tun::Options::default() };
     match tun::open(netns, TUN_NAME, options) {
-        // The TUN was made with another number of queues; only our own routes depend on it.
+        // The TUN was created with a different number of queues; only our own routes depend on it.
         Err(error) if error.errno() == Some(libc::EINVAL) => {
             links.delete(TUN_NAME).await?;
             tun::open(netns, TUN_NAME, options)

@@ -72,7 +72,7 @@ pub struct Config {
 /// A request to attach a container to the overlay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attach {
-    /// The container, unique on this node for all time.
+    /// The container's ID, which is never reused on this node.
     pub sandbox: String,
     /// Its networks, with its address in each. The first one that is not internal has its default route.
     pub networks: Vec<(NetworkId, Ipv4Addr)>,
@@ -370,8 +370,8 @@ impl Overlay {
     }
 
     /// Removes an exited container from all services and published ports, here and on all peers, without waiting for
-    /// the managers, which have [`HOLDS`](crate::decide::exited_tasks::HOLDS) to confirm it. Returns when this
-    /// node's part is done; the peers are notified in the background.
+    /// the managers, which have [`CONFIRMATION_TIMEOUT`](crate::decide::exited_tasks::CONFIRMATION_TIMEOUT) to confirm
+    /// it. Returns when this node's part is done; the peers are notified in the background.
     pub async fn ended(&self, endpoints: Vec<(NetworkId, Ipv4Addr)>) -> Result<(), Error> {
         self.call(|reply| Call::Ended(endpoints, reply)).await?
     }
@@ -435,7 +435,7 @@ impl Overlay {
         self.handover.take_all()
     }
 
-    /// Removes everything this overlay or an earlier one in the same directory has made, and shuts down.
+    /// Removes everything that this overlay or an earlier one in the same directory has created, and shuts down.
     pub async fn purge(&self) -> Result<(), Error> {
         let result = self.call(Call::Purge).await?;
         self.shutdown().await;

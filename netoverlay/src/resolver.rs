@@ -254,12 +254,12 @@ mod tests {
         })
     }
 
-    /// Starts a name server; returns its addresses.
+    /// Starts a DNS server; returns its addresses.
     fn start(upstreams: Vec<SocketAddr>) -> (SocketAddr, SocketAddr, watch::Sender<View>) {
         start_with(watch::channel(upstreams).1, Vec::new())
     }
 
-    /// Starts a name server for a container with upstream servers of its own.
+    /// Starts a DNS server for a container that has its own upstream servers.
     fn start_with(
         upstreams: watch::Receiver<Vec<SocketAddr>>,
         own: Vec<SocketAddr>,
@@ -268,7 +268,7 @@ mod tests {
         let stop = CancellationToken::new();
         let handover = Arc::new(Handover::new(BTreeMap::new(), stop.clone()));
         let resolver = Arc::new(Resolver { view, upstreams, tracker: TaskTracker::new(), handover });
-        // Another program may have the TCP port with the number that is free for UDP.
+        // The port that is free for UDP may be in use for TCP.
         let mut pairs = std::iter::repeat_with(|| {
             let udp = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
             let tcp = std::net::TcpListener::bind(udp.local_addr().unwrap());
@@ -318,12 +318,12 @@ mod tests {
     #[tokio::test]
     async fn unknown_names_are_asked_upstream() {
         let (server, _, _sender) = start(vec![]);
-        // The first server is a closed port, and is passed over.
+        // The first server is a closed port, and is skipped.
         let closed = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let (udp, tcp, other) = start(vec![closed, server]);
         other.send_replace(View::default());
         assert_eq!(ask(udp, tcp, "web.").await, [(ResponseCode::NoError, 1); 2]);
-        // A container's own servers are asked instead of the host's.
+        // A container's own servers are queried instead of the host's.
         let (udp, tcp, other) = start_with(watch::channel(vec![closed]).1, vec![server]);
         other.send_replace(View::default());
         assert_eq!(ask(udp, tcp, "web.").await, [(ResponseCode::NoError, 1); 2]);
@@ -354,7 +354,7 @@ mod tests {
             query[..2].copy_from_slice(&id.to_be_bytes());
             client.send_to(&query, udp).await.unwrap();
         }
-        // The server answers only when it has seen them all.
+        // The server responds only after it has received all queries.
         let mut asked = Vec::new();
         let mut buffer = [0; 512];
         while asked.len() < usize::from(QUESTIONS) {

@@ -9,17 +9,17 @@ use std::{
 
 /// The initial and the maximum delay before restarting a component that ran only briefly.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(400));
-/// After running for this long, a part restarts at once.
+/// A component that has run for this long is restarted immediately.
 const STABLE_PERIOD: Duration = Duration::from_secs(10);
 
-/// The delay between the restarts of a part.
+/// The backoff between the restarts of a component.
 #[derive(Debug, Default)]
 pub(crate) struct RestartDelay {
     pause: Duration,
 }
 
 impl RestartDelay {
-    /// The pause before the next restart, after the part has run for `ran`.
+    /// The delay before the next restart, after the component has run for `ran`.
     pub(crate) fn after(&mut self, ran: Duration) -> Duration {
         if ran >= STABLE_PERIOD {
             self.pause = Duration::ZERO;
@@ -30,7 +30,7 @@ impl RestartDelay {
     }
 }
 
-/// A part that restarts when it panics.
+/// A component that is restarted when it panics.
 pub(crate) struct Supervised {
     name: &'static str,
     restart_delay: RestartDelay,
@@ -41,7 +41,7 @@ impl Supervised {
         Self { name, restart_delay: RestartDelay::default() }
     }
 
-    /// Runs the part until it ends. `true` if it has panicked, and is to be run again now.
+    /// Runs the component until it exits. Returns `true` if it panicked and should be restarted now.
     pub(crate) async fn panics(&mut self, work: impl Future<Output = ()>) -> bool {
         let began = Instant::now();
         if AssertUnwindSafe(work).catch_unwind().await.is_ok() {
@@ -54,7 +54,7 @@ impl Supervised {
     }
 }
 
-/// Keeps a part running that has no state to lose.
+/// Keeps a stateless component running.
 pub(crate) async fn keep<W: Future<Output = ()>>(name: &'static str, begin: impl Fn() -> W) {
     let mut part = Supervised::new(name);
     while part.panics(begin()).await {}

@@ -1,5 +1,5 @@
 //! The input of the overlay: every node, network, endpoint, service and published port, as one value with a
-//! generation number. Only what is listed here is routable; the overlay's own suspicions are not part of it.
+//! generation number. Only what is listed here is routable. Locally suspected nodes are tracked separately.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,8 +8,8 @@ use std::{
     sync::Arc,
 };
 
-/// The id of a node, as its certificate proves it. Cheap to clone; ordered, because the node with the lower id
-/// dials.
+/// The ID of a node, as authenticated by its certificate. Cheap to clone; ordered, because the node with the lower
+/// ID dials.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(Arc<str>);
 
@@ -82,7 +82,7 @@ pub struct Node {
 pub struct Network {
     /// Its number.
     pub id: NetworkId,
-    /// Its name, which may follow a name in it: `web.shop_default`.
+    /// Its name, which can be used as a DNS suffix: `web.shop_default`.
     pub name: String,
     /// First address of the subnet.
     pub subnet: Ipv4Addr,
@@ -147,13 +147,13 @@ pub struct Service {
     pub network: NetworkId,
     /// Its name.
     pub name: String,
-    /// Further names of it in this network.
+    /// Its DNS aliases in this network.
     pub aliases: Vec<String>,
-    /// Its stack, whose names its tasks prefer to those of others; may be empty.
+    /// Its stack; may be empty. Its tasks resolve names in this stack before those in others.
     pub stack: String,
     /// Its virtual IP; `None` for a service whose name resolves to its tasks' addresses.
     pub vip: Option<Ipv4Addr>,
-    /// Whether a client's connections to the virtual IP go to the same task as long as that accepts any.
+    /// Whether a client's connections to the virtual IP go to the same task while that task accepts connections.
     pub client_affinity: bool,
     /// Addresses of the tasks that take new connections now.
     pub backends: Vec<Ipv4Addr>,
@@ -304,13 +304,13 @@ pub enum Invalid {
     /// Two entries are the same, or claim the same address.
     #[error("the overlay's table lists {what} twice; list it once")]
     Twice {
-        /// The thing, named.
+        /// A description of the duplicate entry.
         what: String,
     },
-    /// An entry names one that is not listed.
+    /// An entry refers to another that is not listed.
     #[error("the overlay's table names {what}, but does not list it")]
     Missing {
-        /// The thing, named.
+        /// A description of the missing entry.
         what: String,
     },
     /// An address outside of its network's subnet.

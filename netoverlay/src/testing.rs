@@ -17,7 +17,7 @@ use rustls::{
 /// The name all test certificates carry.
 pub const SERVER_NAME: &str = "rswarm";
 
-/// An authority that remembers the holder of each certificate.
+/// A test CA that records the holder of each certificate.
 pub struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
     known: Arc<Mutex<HashMap<Vec<u8>, String>>>,
@@ -66,7 +66,7 @@ impl Authority {
         Keys { server: Arc::new(server), client: Arc::new(client) }
     }
 
-    /// Finds the holder of a chain's first certificate, and makes an id of its name.
+    /// Looks up the holder of a chain's leaf certificate, and converts its name to an ID.
     pub fn holder<T: 'static>(
         &self,
         id: fn(String) -> T,

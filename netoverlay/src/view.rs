@@ -12,7 +12,7 @@ use crate::{
 pub struct View {
     /// The current table.
     pub table: Arc<Table>,
-    /// Its names.
+    /// Its DNS names.
     pub names: Arc<Names>,
     /// Unresponsive nodes.
     pub suspects: Arc<BTreeSet<NodeId>>,

@@ -1,13 +1,13 @@
-//! Keeps the log in proportion when its entries are large. openraft counts entries, and a thousand of them may have
-//! a kilobyte or a gigabyte.
+//! Size-based log compaction. openraft compacts by entry count, but a thousand entries may take a kilobyte or a
+//! gigabyte.
 //!
-//! Above [`Config::log_bytes_max`](crate::Config::log_bytes_max), entries that a snapshot covers are removed, except
-//! for the newest with half of that size, which followers that are slightly behind still need. If most entries are not
-//! covered, a snapshot is made. It writes the whole state, so a large one has to be worth it: the new entries must have
-//! at least a quarter of its size.
+//! Above [`Config::log_bytes_max`](crate::Config::log_bytes_max), entries that a snapshot covers are purged. The newest
+//! ones, up to half that size, are retained for followers that lag slightly. If most entries are not covered, a new
+//! snapshot is taken. That writes the whole state, so it is done only if the new entries amount to at least a quarter
+//! of the last snapshot's size.
 //!
-//! Once the log is quiet, [`Config::quiet_bytes_max`](crate::Config::quiet_bytes_max) takes the place of that size: its
-//! entries are in memory, and an idle manager should not hold those of its busiest hour.
+//! Once the log is idle, [`Config::quiet_bytes_max`](crate::Config::quiet_bytes_max) is the limit instead: entries are
+//! held in memory, and an idle manager should not retain those from its peak load.
 
 use std::sync::Arc;
 

@@ -30,15 +30,15 @@ pub struct Config {
     /// Maximum of that time, and the length of the lease. Default 400 ms. Replacing a lost leader takes
     /// between `election_max + election_min` and twice `election_max`.
     pub election_max: Duration,
-    /// Number of entries after which a snapshot is made. Default 50 000.
+    /// Number of entries after which a snapshot is taken. Default 50,000.
     pub snapshot_after_entries: u64,
     /// Number of entries that stay in the log although a snapshot covers them, for followers that are
     /// slightly behind. Default 10 000. Smaller values are for tests, since they make an open bug of openraft
     /// more likely: an apply that was queued behind a purge finds its entry gone.
     pub keep_entries: u64,
-    /// Total size of the commands in the log, all of which are in memory, above which a snapshot is made
-    /// early. Of the entries that it covers, the newest 1000 stay then, or fewer if they have more than half of this
-    /// size. If a quarter of the last snapshot is larger than this, the log may grow that far. Default 32 MiB.
+    /// Total size of the commands in the log, all of which are in memory, above which a snapshot is taken early. The
+    /// newest 1000 entries that it covers are retained, or fewer if they exceed half this size. If a quarter of the
+    /// last snapshot is larger than this, that is the limit instead. Default 32 MiB.
     pub log_bytes_max: u64,
     /// Time without a new entry after which the log is quiet. Default 30 s.
     pub quiet: Duration,
@@ -89,7 +89,7 @@ impl Config {
         }
     }
 
-    /// Timings for managers in different places, or slow ones: heartbeat 500 ms, election 1.5 to 3 s.
+    /// Timings for geographically distributed or slow managers: heartbeat 500 ms, election timeout 1.5 to 3 s.
     pub fn wide_area(mut self) -> Self {
         self.heartbeat = Duration::from_millis(500);
         self.election_min = Duration::from_millis(1500);
@@ -104,7 +104,7 @@ impl Config {
         self.request_timeout.min(4 * self.election_max)
     }
 
-    /// The access to the log's files.
+    /// The storage backend for the log's files.
     pub(crate) fn media(&self, gauge: Gauge) -> Media {
         Media {
             gauge,

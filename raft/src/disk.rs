@@ -1,4 +1,4 @@
-//! The state of the managers' disks, and when a leader hands over to a manager with a better one.
+//! Tracks the health of the managers' disks, and decides when a leader transfers leadership because of its disk.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -29,18 +29,18 @@ pub struct Full {
     pub wanted: u64,
 }
 
-/// Duration of a sync after which a leader hands over.
+/// A leader transfers leadership if a sync takes longer than this.
 const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// Median below which a leader's disk is fast enough, however fast others are.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(50);
 /// Factor by which another disk must be faster to justify a change of leader.
 const SPEEDUP_MIN: u32 = 4;
-/// Minimum time for which a leader stays before it hands over because of a slow disk.
+/// Minimum time as leader before transferring leadership because of a slow disk.
 const TENURE_MIN: Duration = Duration::from_secs(10);
 
-/// The manager to which a leader should hand over, after leading for `led`. `others` are the voters that it
-/// hears from. The successor would never hand back: its disk has space and is not stuck, and if slowness is
-/// the reason, is much faster.
+/// The manager to which a leader should transfer leadership, after leading for `led`. `others` are the responsive
+/// voters. The successor has no reason to transfer it back: its disk has space, is not stalled, and is much faster
+/// if slowness is the reason.
 pub(crate) fn successor(mine: Disk, others: &BTreeMap<RaftId, Disk>, led: Duration) -> Option<RaftId> {
     let able = others.iter().filter(|(_, disk)| !disk.full && disk.waiting < STALL_THRESHOLD / 2);
     let (best, disk) = able.min_by_key(|(_, disk)| disk.median)?;
@@ -52,7 +52,7 @@ pub(crate) fn successor(mine: Disk, others: &BTreeMap<RaftId, Disk>, led: Durati
 /// Number of syncs from which the median is computed.
 const SYNC_SAMPLES: usize = 15;
 
-/// The measurements of the log's writer; clones share them.
+/// The disk metrics of the log's writer; clones share them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Gauge(Arc<Mutex<Reading>>);
 

@@ -167,8 +167,7 @@ impl Core {
         }
     }
 
-    /// The leader to which openraft refers instead of this manager; `None` if this one leads without a
-    /// quorum.
+    /// The leader to which openraft redirects a request; `None` if this manager is the leader but has no quorum.
     pub(crate) fn redirect_target(&self, forward: &ForwardToLeader<Types>) -> Option<Option<Member>> {
         let me = self.config.id;
         match (&forward.leader_id, &forward.leader_node) {

@@ -15,12 +15,12 @@ pub struct Follower {
     pub id: RaftId,
     /// The last index up to which its log equals the leader's.
     pub matched: u64,
-    /// Time since its last acknowledgement; `None` if there was none in this term.
+    /// Time since its last acknowledgment; `None` if there was none in this term.
     pub silent: Option<Duration>,
 }
 
 impl Log {
-    /// The other managers, with and without a vote. Empty if this manager does not lead.
+    /// The other managers, both voters and learners. Empty if this manager is not the leader.
     pub fn followers(&self) -> Vec<Follower> {
         let core = self.core();
         let metrics = core.raft.metrics().current();

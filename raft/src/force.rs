@@ -14,10 +14,10 @@ use crate::storage::{Dir, Identity};
 use crate::types::{Entry, LogId, Membership, Payload, Vote};
 use crate::{ClusterEpoch, Config, Member, OpenError};
 
-/// Makes the manager whose log is in [`Config::dir`], which must be closed, the only member of the cluster's
-/// next epoch, and returns that. All entries in its log are kept, including those of which it does not
-/// know whether they were committed, since the others may have acknowledged them. The other managers are no
-/// longer members, and their messages are rejected from now on. `tail` is random. Blocks.
+/// Makes the manager whose log is in [`Config::dir`] the only member of the cluster's next epoch, and returns that
+/// epoch. The log must be closed. All its entries are kept, even those not known to be committed, since the other
+/// managers may have acknowledged them. The other managers are no longer members, and their messages are rejected
+/// from now on. `tail` is random. Blocks.
 ///
 /// The change is one synced record, so a crash leaves either the old epoch or the new one.
 /// [`Config::incarnation`] need not be raised before the log is opened again.

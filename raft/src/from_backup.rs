@@ -1,4 +1,4 @@
-//! Creates a log that begins with a given state: that of a backup.
+//! Creates a log whose initial state comes from a backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::storage::{Dir, Identity, exists};
 use crate::types::{LeaderId, LogId, Membership, SnapshotMeta, StoredMembership, Vote};
 use crate::{Config, Frozen, Member, OpenError};
 
-/// The term of the entries that the state stands for.
+/// The term of the compacted entries that the restored state represents.
 const TERM: u64 = 1;
 
 /// Creates a log in [`Config::dir`], where none may exist. Its first `index` entries are already compacted

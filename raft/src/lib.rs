@@ -52,8 +52,8 @@ pub use status::{Role, Status};
 pub use storage::{exists, wipe};
 pub use wire::{COMMAND_BYTES_MAX, FRAME_BYTES_MAX};
 
-/// A manager's id in the log. **Invariant:** never given twice, not even to the same machine after its
-/// directory was wiped. The index of the entry that decided the join is a good choice.
+/// A manager's Raft member ID. **Invariant:** never reused, not even for the same machine after its directory was
+/// wiped. The index of the entry that approved the join is a good choice.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RaftId(pub u64);
 
@@ -88,12 +88,12 @@ impl ClusterEpoch {
         Self(((self.0 >> 32) + 1) << 32 | u64::from(tail))
     }
 
-    /// The epoch of a cluster that is restored from a backup of this one, at this Unix time. The cluster may have
-    /// been forced or restored since the backup, so the counter jumps to the seconds since 2026: that is later than any
-    /// epoch started before.
+    /// The epoch of a cluster that is restored from a backup of this one, at this Unix time. The cluster may have been
+    /// force-created or restored since the backup, so the counter jumps to the seconds since 2026, which is later than
+    /// any earlier epoch.
     pub fn restored(self, unix_seconds: u64, tail: u32) -> Self {
         const EPOCH: u64 = 1_767_225_600;
-        /// The jump on a machine whose clock is wrong.
+        /// The minimum increment, in case the machine's clock is wrong.
         const LEAP_MIN: u64 = 1000;
         let by_clock = Some(unix_seconds.saturating_sub(EPOCH)).filter(|seconds| *seconds < 1 << 31);
         Self(((self.0 >> 32) + LEAP_MIN).max(by_clock.unwrap_or(0)) << 32 | u64::from(tail))
@@ -152,7 +152,7 @@ impl fmt::Display for Member {
 /// A committed command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The entry's index. Indexes grow, with gaps at the log's own records.
+    /// The entry's index. Indexes increase, with gaps for Raft's internal entries.
     pub index: u64,
     /// The term of the leader that proposed it.
     pub term: u64,
@@ -160,7 +160,7 @@ pub struct Entry {
     pub bytes: Bytes,
 }
 
-/// The application that gives the entries their meaning.
+/// The replicated state machine, which interprets the entries.
 ///
 /// Every manager applies the same entries in the same order, so `apply` must depend on nothing else: no
 /// clock, no randomness. After a restart the newest snapshot is restored, and the entries after it are

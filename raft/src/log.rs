@@ -61,7 +61,7 @@ impl Handle {
 }
 
 impl Log {
-    /// Continues the log in [`Config::dir`], or prepares an empty one, which then waits for
+    /// Opens the existing log in [`Config::dir`], or creates an empty one, which then waits for
     /// [`Log::bootstrap`] or for a leader that [adds](Log::add) it.
     ///
     /// # Errors
@@ -74,7 +74,7 @@ impl Log {
         Self::open_boxed(config, Box::new(machine), transport).await
     }
 
-    /// The future is boxed, so that this crate compiles it, with all of openraft, and not each one that awaits it.
+    /// The future is boxed so that openraft is monomorphized once in this crate, not in every crate that awaits it.
     fn open_boxed(
         config: Config,
         machine: Box<dyn StateMachine>,
@@ -221,7 +221,7 @@ impl Log {
         self.0.core.status()
     }
 
-    /// When this member last heard from another one that led; `None` if never since its start.
+    /// When this member last heard from a leader other than itself; `None` if it has not since it started.
     pub fn leader_seen_at(&self) -> Option<std::time::Instant> {
         self.0.core.context.heard.at()
     }
@@ -271,7 +271,7 @@ impl Log {
 
     /// Makes `member` a voter or a learner, and returns once that is committed. A voter first has to catch up
     /// with the log; if it does not do so `within` this time, it is removed again, unless it was a member
-    /// before. For an existing member, this changes its address or its vote. Works on any member, which
+    /// before. For an existing member, this changes its address or its role. Works on any member, which
     /// forwards it to the leader.
     pub async fn add(&self, member: Member, role: MemberRole, within: Duration) -> Result<(), ChangeError> {
         self.0.core.add(member, role, within).await

@@ -1,11 +1,10 @@
-//! Finds the end of a follower's log in two exchanges, for a new leader.
+//! Lets a new leader find a follower's match index in two round trips.
 //!
-//! openraft uses a binary search with one exchange per step: a dozen in a log of fifty thousand entries, and
-//! nothing is committed before it ends. But a follower nearly always has all entries from before the new
-//! term. So after the first step, this module asks the follower exactly that. If it confirms, openraft is
-//! told that the search ends at its current position, and sends all later entries. Those that the follower is
-//! known to have are left out of the messages, which then only contain the last entry's id, and the follower
-//! confirms them one by one.
+//! openraft uses a binary search with one round trip per step: a dozen for a log of 50,000 entries, during which
+//! nothing is committed. But a follower nearly always has all entries from before the new term, so after the first
+//! step, this module probes for exactly that. If the follower confirms it, openraft is told that the search ends at
+//! its current position, and sends all later entries. Entries that the follower is known to have are stripped from
+//! those requests, which then carry only the last entry's ID, and the follower confirms them one by one.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

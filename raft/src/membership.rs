@@ -1,6 +1,6 @@
-//! Changes of membership, one at a time. A new member first learns the log, and votes once it has caught up.
-//! A leader that is removed hands over first. A change that a lost leader left half done is completed by the
-//! next one.
+//! Membership changes, one at a time. A new member joins as a learner, and becomes a voter once it has caught up.
+//! A leader transfers leadership before it is removed. A change that a failed leader left incomplete is completed by
+//! the next leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::{ChangeError, Member, RaftId, Status, TransferError};
 pub enum MemberRole {
     /// A member that votes.
     Voter,
-    /// A member that only follows.
+    /// A non-voting member that only replicates the log.
     Learner,
 }
 
@@ -64,7 +64,7 @@ fn reached(point: &'static str) -> Result<(), ChangeError> {
 }
 
 impl Core {
-    /// As [`Log::add`](crate::Log::add).
+    /// Implements [`Log::add`](crate::Log::add).
     pub(crate) async fn add(
         &self,
         member: Member,
@@ -89,7 +89,7 @@ impl Core {
         .await
     }
 
-    /// As [`Log::remove`](crate::Log::remove).
+    /// Implements [`Log::remove`](crate::Log::remove).
     pub(crate) async fn remove(&self, id: RaftId) -> Result<(), ChangeError> {
         let within_ms = millis(2 * self.config.request_timeout);
         let change = ChangePb { id: id.0, addr: String::new(), node: String::new(), what: REMOVE, within_ms };
@@ -131,7 +131,7 @@ impl Core {
         let left = deadline.saturating_duration_since(Instant::now());
         let change = ChangePb { within_ms: millis(left), ..change.clone() };
         let id = RaftId(change.id);
-        // The leader gives up first and reports how far the change got.
+        // The leader times out first, and reports how far the change got.
         let max_wait = left + self.config.request_timeout;
         match self.context.send_request(leader, Body::Change(change), max_wait).await {
             Ok(Body::ChangeDone(done)) => decode(done, id),
@@ -250,8 +250,8 @@ impl Core {
 
     /// Removes a voter, or with `retain` makes it a learner.
     async fn remove_voter(&self, id: u64, retain: bool, deadline: Instant) -> Result<(), ChangeError> {
-        // Only members that respond from now on count: if the change then lacked a majority, it would block
-        // all others.
+        // Only members that respond from now on are counted, because a change without a majority would block all
+        // later changes.
         let begun = Instant::now();
         let enough = |metrics: &Metrics| {
             let staying: BTreeSet<u64> =

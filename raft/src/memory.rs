@@ -1,5 +1,5 @@
-//! A transport without a network, for tests and simulations: all managers run in one process, and connections
-//! between them can be cut. [`Nothing`] is a state machine for those that look at the log alone.
+//! An in-memory transport for tests and simulations: all managers run in one process, and connections between them
+//! can be cut. [`Nothing`] is a no-op state machine for tests that examine only the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
@@ -122,7 +122,7 @@ impl Network {
         Box::pin(frames.take_while(move |_| std::future::ready(network.reach(from, to).is_some())))
     }
 
-    /// Returns once the peer is out of reach.
+    /// Returns once the peer is unreachable.
     async fn broken(&self, from: RaftId, to: RaftId) {
         let mut changes = self.0.changes.subscribe();
         while self.reach(from, to).is_some() && changes.changed().await.is_ok() {}

@@ -1,7 +1,7 @@
 //! Outgoing messages: encodes openraft's requests as frames and passes them to a [`Transport`].
 //!
 //! All errors are reported to openraft as an unreachable peer, so that it waits before the next attempt.
-//! Every exchange has a limit for the time without progress.
+//! Every exchange has an inactivity timeout.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,9 +51,9 @@ impl LeaderContact {
     }
 }
 
-/// Frames on their way to a peer.
+/// The request frames that are sent to a peer.
 pub type Frames = Pin<Box<dyn Stream<Item = Bytes> + Send>>;
-/// Frames that come back, until the connection breaks.
+/// The response frames from a peer, until the connection breaks.
 pub type Answers = Pin<Box<dyn Stream<Item = Result<Bytes, Unreachable>> + Send>>;
 
 /// The error for a peer that could not be reached, or an exchange that was interrupted.
@@ -160,7 +160,7 @@ impl PeerContext {
         }
     }
 
-    /// Opens a message's envelope, and records it if the sender belongs to a later cluster epoch.
+    /// Decodes a message's envelope. If the sender belongs to a later cluster epoch, that epoch is recorded.
     pub(crate) fn open(&self, frame: Bytes) -> Result<(RaftId, Body), String> {
         if let Some(now) = self.superseded() {
             return Err(format!(
@@ -187,8 +187,7 @@ impl PeerContext {
         wire::seal_append(self.identity, self.me, to, request, full)
     }
 
-    /// The members without space for their log: from their own reports on a leader, from the leader's on
-    /// others.
+    /// The members whose log disk is full. A leader uses the followers' reports; other members use the leader's.
     pub(crate) fn full_members(&self, leads: bool) -> BTreeSet<RaftId> {
         if leads {
             let disks = self.disks.lock().expect("nothing panics while it holds this lock");
@@ -555,7 +554,7 @@ fn read_snapshot(
     }
 }
 
-/// Waits as long as frames are being taken from the stream.
+/// Awaits a result, and times out if no frames are consumed from the stream for too long.
 async fn while_progress<T>(
     sending: impl Future<Output = Result<T, Unreachable>>,
     taken: &AtomicU64,

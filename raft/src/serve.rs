@@ -37,8 +37,8 @@ impl Log {
         core.seal(from, response)
     }
 
-    /// Handles the frames that [`crate::Transport::append`] delivers, one by one and in order. Ends with
-    /// them, or after rejecting one.
+    /// Handles the frames that [`crate::Transport::append`] delivers, one at a time and in order. The response stream
+    /// ends when the request stream does, or after a frame is rejected.
     pub fn handle_append(&self, frames: impl Stream<Item = Bytes> + Send + 'static) -> Frames {
         let core = self.core().clone();
         let from = Arc::new(AtomicU64::new(0));
@@ -135,7 +135,7 @@ impl Core {
         }
     }
 
-    /// Records the information that a leader adds to its entries.
+    /// Records the members with a full disk that the leader reports in its append request.
     fn record_full_members(&self, append: &AppendPb) {
         let mut full = self.context.full.lock().expect("nothing panics while it holds this lock");
         if !(full.is_empty() && append.full.is_empty()) {

@@ -24,7 +24,7 @@ pub enum Role {
     Follower,
     /// Stands for election.
     Candidate,
-    /// Follows without a vote, or is not a member (yet).
+    /// Replicates the log without voting, or is not a member (yet).
     #[default]
     Learner,
     /// Was shut down or has failed.
@@ -50,7 +50,7 @@ pub struct Status {
     /// The last index that was removed from the log.
     pub purged: u64,
     pub voters: Arc<[Member]>,
-    /// The members without a vote, by id.
+    /// The non-voting members, sorted by ID.
     pub learners: Arc<[Member]>,
     /// The index of the entry with this membership.
     pub membership_index: u64,

@@ -524,7 +524,7 @@ mod tests {
         assert!(heard(second, second).is_ok());
         assert_eq!(heard(second, first), Err(Some(second)));
         assert_eq!(heard(first, second), Err(None));
-        // Two incarnations were begun from the same one: neither is told to stop.
+        // Two epochs were started from the same one, so neither supersedes the other.
         assert_eq!(heard(first.next(8), second), Err(None));
         assert_eq!(heard(second.next(0), first.next(8)), Err(Some(second.next(0))));
     }

@@ -1,4 +1,4 @@
-//! A gateway between clients and tasks.
+//! Integration tests that run a gateway between clients and tasks.
 
 mod clients;
 mod odd;

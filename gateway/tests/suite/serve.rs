@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 
-/// The time in which everything here happens.
+/// The timeout for each operation in these tests.
 const SOON: Duration = Duration::from_secs(10);
 
 /// A gateway with one port.
@@ -44,18 +44,18 @@ async fn door_of(gateway: Arc<Gateway>, table: &Table, is_tls: bool) -> Door {
     Door { gateway, port, closing }
 }
 
-/// The behaviour of a task that has read the head of a request.
+/// What a task does after reading the request headers.
 #[derive(Clone, Copy, PartialEq)]
 enum Manner {
-    /// It sends the head back.
+    /// Echoes the request headers.
     Repeats,
-    /// It ends the connection.
+    /// Closes the connection.
     Dies,
-    /// It becomes an echo.
+    /// Upgrades the connection and echoes all data.
     Echoes,
 }
 
-/// Tasks on one port, each at an address of its own, and the number of requests that each has seen.
+/// Starts tasks on the same port at different addresses. Returns the port and a request counter for each task.
 async fn tasks(manners: &[Manner]) -> (u16, Vec<Arc<AtomicUsize>>) {
     let mut port = 0;
     let mut seen = Vec::new();
@@ -95,7 +95,7 @@ async fn run(listener: TcpListener, manner: Manner, seen: Arc<AtomicUsize>) {
     }
 }
 
-/// The next head on a connection.
+/// Reads the next header block from a connection.
 async fn header(stream: &mut (impl AsyncRead + Unpin)) -> Option<String> {
     let mut header = Vec::new();
     while !header.ends_with(b"\r\n\r\n") {
@@ -113,7 +113,7 @@ fn route(rule: &str, port: u16) -> Route {
     Route::new(rule.parse().expect("a rule"), port)
 }
 
-/// Sends a request and returns everything that comes until the end of the connection.
+/// Sends a request and returns everything received until the connection closes.
 async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &str) -> String {
     let mut answer = Vec::new();
     let talk = async {
@@ -219,7 +219,7 @@ async fn a_request_without_a_way_to_its_task_goes_to_the_task_of_the_next_table(
                 stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.expect("it listens");
                 return;
             }
-            // More often than a request is tried at tasks that refuse it.
+            // More attempts than a request gets when tasks refuse the connection.
             if call == 5 {
                 table.services[0].tasks = vec![next];
                 door.gateway.apply(&table);
@@ -299,7 +299,7 @@ async fn a_client_that_stops_within_a_head_is_left() {
 async fn a_client_that_has_just_come_is_served_by_a_gateway_that_closes() {
     let door = door(&Table::default(), false, ClientTimeouts::default()).await;
     let mut stream = TcpStream::connect(door.port).await.expect("the gateway listens");
-    // It has accepted the connection once it answers another that came later.
+    // A response on a later connection proves that the gateway has accepted this one.
     assert!(ask(&door, "GET /", "a.test").await.starts_with("HTTP/1.1 404 "));
     door.closing.cancel();
     let early = timeout(Duration::from_millis(100), stream.read_u8()).await;

@@ -12,12 +12,12 @@ use std::{
 
 use super::liveness::{Change, Liveness};
 
-/// The delay before the next dial after a failure: at first, and at most.
+/// The initial and maximum delay before the next dial after a failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// A dial is abandoned after this long, because QUIC's own retransmissions become ever rarer.
+/// A dial is abandoned after this long, because QUIC's own retransmissions back off exponentially.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The most connections kept for a peer that dials again without closing its earlier ones.
+/// The maximum number of connections for a peer that redials without closing its earlier ones.
 const ESTABLISHED_MAX: usize = 4;
 
 /// Something that happened to a peer or to one of its connections, which are identified by `C`.
@@ -40,7 +40,7 @@ pub enum Input<C> {
     Closed(C, Fault),
     /// All connections are obsolete: the peer has moved or left, or the transport has restarted.
     Reset,
-    /// This node itself has not run for so long, which is not held against the peer.
+    /// This node was itself paused for this long, which does not count toward the peer's timeouts.
     Paused(Duration),
     /// Time has passed; due at [`PeerState::deadline`].
     Tick,

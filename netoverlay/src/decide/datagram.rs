@@ -1,26 +1,23 @@
-//! The format of datagrams between nodes: one packet of a network, behind four bytes with its flags and the
-//! network's number.
+//! The format of datagrams between nodes: a four-byte header with flags and the network ID, followed by one packet.
 
 use super::{forward::Reason, segment::PARTIAL};
 use crate::table::NetworkId;
 
-/// Bytes before each packet: flags, and the network's number.
+/// The length of the header before each packet: flags and network ID.
 pub const HEADER: usize = 4;
-/// In place of a network's number: the datagram carries no packet, but a message between the nodes.
+/// A reserved network ID: the datagram carries a control message instead of a packet.
 const NO_NETWORK: u32 = 0;
-/// Flag, without a network: the rest is an [`Offer`] of a key for AEGIS-128L. A version that does not know
-/// the flag takes the datagram for padding; this one does so with flag 2, which offered a key for another
-/// cipher.
+/// Control message flag: the payload is an [`Offer`] of an AEGIS-128L key. Versions that do not know the flag treat
+/// the datagram as padding. This version does the same with flag 2, which offered a key for another cipher.
 const OFFER: u8 = 16;
-/// The flags of a [`Barrier`] and of its acknowledgment, also without a network.
+/// The control message flags of a [`Barrier`] and of its acknowledgment.
 const BARRIER: u8 = 4;
 const BARRIER_ACK: u8 = 8;
 // Flags 32 and 64 are reserved: older nodes with `trunk-port` send 32 to request a TCP transport. It is read as
 // padding, and without a response they keep using UDP.
 
-/// An offer of a key for packets sealed without QUIC: the node that receives the offer may use the key for
-/// packets to the sender. The key itself is not in it; both ends derive it from the offer and from the secret
-/// of their session.
+/// A key offer for packets that are encrypted outside of QUIC: the receiving node may use the key for packets to the
+/// sender. The key itself is not transmitted; both ends derive it from the offer and their session secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Offer {
     /// The key's number, which sealed packets carry. Later offers have higher numbers, counted modulo 2³².
@@ -69,7 +66,7 @@ pub enum Datagram<'a> {
         flags: u8,
         /// The network that the packet claims to belong to.
         network: NetworkId,
-        /// The packet from its IP header on.
+        /// The packet, starting at its IP header.
         packet: &'a [u8],
     },
 }

@@ -28,8 +28,7 @@ pub type Tasks = BTreeMap<Ipv4Addr, Option<NodeId>>;
 #[derive(Debug, Default)]
 pub struct DrainingTasks {
     tasks: BTreeMap<Address, Tasks>,
-    /// The tasks that drain or have left, each with the latest time at which packets then in flight to it
-    /// have arrived.
+    /// The tasks that are draining or have left, each with the deadline for the packets in flight to it.
     leaving: BTreeMap<DrainingTask, Instant>,
     /// The tasks among them that have just begun to leave, and for which no barrier has been sent yet.
     begun: Vec<(DrainingTask, Option<NodeId>)>,
@@ -129,7 +128,7 @@ mod tests {
         NetworkId::new(7).unwrap()
     }
 
-    /// Tasks by the last number of their addresses, each on the node of that number.
+    /// Builds tasks from the last octets of their addresses. Each runs on the node with the same number.
     fn tasks(numbers: &[u8]) -> BTreeMap<Address, Tasks> {
         let task = |number: &u8| (task(*number), Some(NodeId::new(number.to_string())));
         BTreeMap::from([((net(), VIP), numbers.iter().map(task).collect())])

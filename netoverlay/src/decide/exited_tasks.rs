@@ -128,7 +128,7 @@ mod tests {
         assert_eq!(used.ports[0].backends.len(), 1);
         assert_eq!(used.endpoints.len(), 2, "open connections may still end in order");
 
-        // A table without the ended task, then one with another task at its address.
+        // A table without the exited task, then one with another task at its address.
         ended.prune(&table(&[SECOND]), now);
         ended.prune(&told, now);
         assert_eq!(ended.remove_from(told.clone()), told);

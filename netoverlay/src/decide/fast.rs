@@ -20,7 +20,7 @@ impl Mix {
 
 impl Hasher for Mix {
     fn finish(&self) -> u64 {
-        // The map takes the low bits, the multiplication mixes into the high ones.
+        // The map uses the low bits, but the multiplication mixes into the high ones.
         self.0 ^ (self.0 >> 32)
     }
 

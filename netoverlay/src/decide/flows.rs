@@ -136,7 +136,7 @@ impl<T, S: Default> Flows<T, S> {
         });
     }
 
-    /// Changes a source together with its rank; a source without flows is forgotten.
+    /// Updates a source and its rank. A source without flows is removed.
     fn change(&mut self, address: IpAddr, change: impl FnOnce(&mut Source<S>)) {
         let source = self.sources.entry(address).or_default();
         let before = source.rank(address);

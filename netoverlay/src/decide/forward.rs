@@ -103,7 +103,7 @@ impl fmt::Display for Reason {
 }
 
 impl Routes {
-    /// Compiles `table` as `own` sees it.
+    /// Compiles `table` from the perspective of the node `own`.
     pub fn new(table: &Table, own: &NodeId) -> Self {
         let mut peers: Vec<_> = table
             .nodes
@@ -126,7 +126,7 @@ impl Routes {
         routes
     }
 
-    /// Adds addresses that no table lists any more, unless another task has them now.
+    /// Adds routes for recently released addresses, unless they have been reassigned to another task.
     pub fn linger(&mut self, former: &ReleasedAddresses, own: &NodeId) {
         for (network, address, was) in former.addresses() {
             let Some(owner) = self.owner(&was.node, own) else { continue };
@@ -192,7 +192,7 @@ impl Routes {
     }
 }
 
-/// The source and the destination of a packet of `whole` bytes, which may be cut off behind its headers.
+/// The source and destination of a packet of `whole` bytes, which may be truncated after its headers.
 fn addresses(packet: &[u8], whole: usize) -> Result<(Ipv4Addr, Ipv4Addr), Reason> {
     let header: &[u8; 20] = packet.first_chunk().ok_or(Reason::Malformed)?;
     let header_length = usize::from(header[0] & 15) * 4;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 /// Loss is measured over windows of this length, and reported after two bad ones in a row.
 const WINDOW: Duration = Duration::from_secs(30);
-/// A window is bad if at least so many packets, and at least this percentage, were lost.
+/// A window is bad if at least this many packets, and at least this percentage, were lost.
 const LOST_MIN: u64 = 3;
 const LOSS_PERCENT_MIN: u64 = 2;
 /// After a burst of loss, QUIC falls back to its smallest packets for a minute.

@@ -18,7 +18,7 @@ pub struct Policy {
     /// The task addresses and virtual IPs that accept connections only by the rules of their service, each with that
     /// service.
     pub guarded: BTreeMap<Ipv4Addr, Arc<str>>,
-    /// The guarded addresses that are tasks'.
+    /// The guarded addresses that belong to tasks.
     pub tasks: BTreeSet<Ipv4Addr>,
     /// The permitted clients of each service. Every service of a guarded address is listed.
     pub rules: BTreeMap<Arc<str>, BTreeSet<Allow>>,
@@ -30,16 +30,16 @@ pub struct Policy {
     pub isolated: bool,
 }
 
-/// A connection, as it was opened.
+/// A connection, described by its first packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Opening {
-    /// The address that opened it.
+    /// The source address.
     pub source: Ipv4Addr,
-    /// The address it was opened to.
+    /// The destination address.
     pub destination: Ipv4Addr,
     /// The IP protocol.
     pub protocol: u8,
-    /// The port it was opened to; 0 if the protocol has none.
+    /// The destination port; 0 if the protocol has none.
     pub port: u16,
 }
 
@@ -151,8 +151,8 @@ mod tests {
         )
     }
 
-    /// web has .10 and .11, db .20, cache .30, a service that is gone .40, and the service of .50 is not
-    /// known.
+    /// Addresses: `web` has .10 and .11, `db` .20, `cache` .30, and a removed service .40. The service of .50 is
+    /// unknown.
     fn policy(isolated: bool) -> Policy {
         let network = Network { isolated, ..Network::new(net(), ip(0), 24) };
         let task = |last, service: Option<&str>| Endpoint {
@@ -181,8 +181,8 @@ mod tests {
 
     #[test]
     fn connections_are_allowed_by_the_rules() {
-        // From, to, protocol, port; whether that is allowed on a network that is open unless a service says
-        // otherwise, and on an isolated one.
+        // Source, destination, protocol and port; then whether that is allowed on a default-allow network, and on an
+        // isolated one.
         let table = [
             (10, 20, TCP, 5432, true, true),
             (11, 101, TCP, 5432, true, true),
@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn connections_end_when_no_longer_allowed_but_not_because_a_task_is_leaving() {
-        // web has lost its port, gone is being stopped, .99 has ended.
+        // `web` has lost its port, `gone` is being stopped, and .99 has exited.
         let table = [
             (10, 20, 80, true),
             (10, 20, 5432, false),

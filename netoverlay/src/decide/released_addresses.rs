@@ -89,7 +89,7 @@ mod tests {
         NodeId::new(name)
     }
 
-    /// A table of tasks, each by the last number of its address and its node, and of the given nodes.
+    /// A table with the given nodes and tasks. Each task is the last octet of its address, and its node.
     fn table(tasks: &[(u8, &str)], nodes: &[&str]) -> Table {
         let endpoint = |(number, on): &(u8, &str)| Endpoint::new(net(), address(*number), node(on));
         let listed = |name: &&str| Node { id: node(name), underlay: ([10, 0, 0, 1], 1).into() };
@@ -116,7 +116,7 @@ mod tests {
         assert!(lingering(&former).is_empty());
         former.see(&table(&[(3, "b")], &["a", "b"]), now);
         assert_eq!(lingering(&former), [(2, "a".to_owned())]);
-        // Another table does not prolong it.
+        // Another table does not extend the linger period.
         former.see(&table(&[(3, "b")], &["a", "b"]), now + LINGER_PERIOD / 2);
         assert_eq!(former.next(), Some(now + LINGER_PERIOD));
         assert!(!former.prune(now + LINGER_PERIOD / 2));

@@ -1,8 +1,7 @@
-//! The replay window of numbered packets. Each packet is accepted once, and one too old for the window not at
-//! all.
+//! A sliding anti-replay window. Each packet number is accepted once; packets older than the window are rejected.
 
 const WORDS: usize = 64;
-/// How far behind the newest a packet may come, in packets.
+/// The window size: how far a packet number may lag behind the highest one received.
 pub const WIDTH: u32 = (WORDS as u32 - 1) * 64;
 
 /// The packets received under one key.

@@ -25,7 +25,7 @@ const FIN: u8 = 0x01;
 const CWR: u8 = 0x80;
 const ACK: u8 = 0x10;
 
-/// The device handed over something other than a packet that this module understands.
+/// The device delivered a packet that this module cannot parse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not a complete IPv4 packet with a valid virtio header")]
 pub struct Malformed;

@@ -9,7 +9,7 @@ const ICMP: u8 = 1;
 const HEADER: usize = 20;
 const UNREACHABLE: u8 = 3;
 const FRAGMENTATION_NEEDED: u8 = 4;
-/// How much of the packet is quoted, behind its IP header, in bytes: enough to identify its connection.
+/// The number of bytes quoted after the packet's IP header: enough to identify its connection.
 const QUOTED: usize = 8;
 
 /// The ICMP error for the sender of `packet`. `None` if the packet is itself an ICMP error, a later fragment, or

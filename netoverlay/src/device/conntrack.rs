@@ -64,7 +64,7 @@ pub struct Connection {
     raw_id: Vec<u8>,
 }
 
-/// Connection tracking of one namespace. Calls block for as long as the kernel works.
+/// The conntrack table of one namespace. Calls block until the kernel has responded.
 #[derive(Debug)]
 pub struct Conntrack {
     socket: Socket,
@@ -80,7 +80,7 @@ impl Conntrack {
     pub fn list(&self) -> Result<Vec<Connection>> {
         let mut connections = Vec::new();
         let mut request = Writer::default();
-        // One walk for all families: the kernel's table is shared by all namespaces, and long.
+        // A single dump for all families, because the kernel's table is large and shared by all namespaces.
         request.message(GET, NLM_F_DUMP, libc::AF_UNSPEC as u8, 0, "list tracked connections", |_| {});
         self.socket.dump(&request, |attributes| connections.extend(parse(attributes)))?;
         Ok(connections)

@@ -24,14 +24,14 @@ use rtnetlink::{
 
 use super::{Error, Result, netns::Netns};
 
-/// The longest name of a link, in bytes.
+/// The maximum length of a link name, in bytes.
 pub const NAME_LEN_MAX: usize = 15;
 
 /// The UDP port of VXLAN.
 const VXLAN_PORT: u16 = 4789;
 
-/// How often, and at first how long, to wait for a name still held by a namespace that is being torn down.
-/// The delays double: 2 s altogether.
+/// The number of attempts and the initial delay while a namespace that is being torn down still holds a link name.
+/// The delay doubles each time, for a total of 2 s.
 const HELD_NAME_TRIES: u32 = 11;
 const HELD_NAME_DELAY: Duration = Duration::from_millis(1);
 
@@ -42,44 +42,44 @@ pub struct Links {
     netns: Netns,
 }
 
-/// A link as the kernel shows it.
+/// A link as reported by the kernel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// Its number within the namespace.
+    /// Its interface index within the namespace.
     pub index: u32,
     /// Its name, at most [`NAME_LEN_MAX`] bytes.
     pub name: String,
     /// Its MTU, in bytes.
     pub mtu: u32,
-    /// Whether it is set up (not whether it has a carrier).
+    /// Whether it is administratively up, regardless of carrier.
     pub up: bool,
     /// `veth`, `bridge`, `tun`; empty for real hardware and the loopback.
     pub kind: String,
-    /// The number of the bridge it is a port of.
+    /// The index of the bridge that it is a port of.
     pub controller: Option<u32>,
-    /// The number of the other end, valid in *its* namespace.
+    /// The index of its veth peer, valid in the peer's namespace.
     pub peer: Option<u32>,
 }
 
-/// A route: where packets to a destination go.
+/// A routing table entry.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Route {
     /// Address and prefix length; `None` is the default route (of the gateway's family, else IPv4).
     pub destination: Option<(IpAddr, u8)>,
     /// The next hop.
     pub gateway: Option<IpAddr>,
-    /// The link to leave by.
+    /// The outgoing link.
     pub dev: Option<String>,
     /// The table; `None` is the main one.
     pub table: Option<u32>,
-    /// Whether the destination is this very namespace (`ip route add local …`).
+    /// Whether the destination is local to this namespace (`ip route add local …`).
     pub local: bool,
-    /// Whether the gateway is reachable on the link although no address says so.
+    /// Whether the gateway is treated as directly reachable, even outside the link's subnets.
     pub onlink: bool,
 }
 
 impl Route {
-    /// To `address`/`prefix_len`, directly on `dev`.
+    /// A route to `address`/`prefix_len` directly on `dev`.
     pub fn direct(address: IpAddr, prefix_len: u8, dev: &str) -> Self {
         Self { destination: Some((address, prefix_len)), dev: Some(dev.to_owned()), ..Self::default() }
     }
@@ -124,7 +124,7 @@ impl Links {
                 rtnetlink::new_connection()
             })?
             .map_err(failed)?;
-        // Ends by itself when the last handle is dropped.
+        // The task exits when the last handle is dropped.
         runtime.spawn(connection);
         Ok(Self { handle, netns: netns.clone() })
     }
@@ -158,8 +158,8 @@ impl Links {
         })
     }
 
-    /// Makes a veth pair: `name` here, `peer` directly inside `peer_netns` (never moved there afterwards,
-    /// which would cost the kernel a grace period). Waits up to 2 s for names held by a dying namespace.
+    /// Creates a veth pair: `name` here, and `peer` directly in `peer_netns`, since moving it later would cost an RCU
+    /// grace period. Waits up to 2 s for names held by a namespace that is being torn down.
     pub async fn create_veth(&self, name: &str, mtu: u32, peer: &str, peer_netns: &Netns) -> Result<()> {
         let other = LinkUnspec::new_with_name(peer)
             .mtu(mtu)
@@ -173,8 +173,8 @@ impl Links {
         self.when_name_is_free(|| self.handle.link().add(message.clone()).execute(), action).await
     }
 
-    /// Makes the veth pair unless it exists already; a link of that name with another peer is replaced.
-    /// `there` are the links of the peer's namespace. The flag tells whether the pair was made.
+    /// Creates the veth pair unless it already exists; a link of that name with another peer is replaced.
+    /// `there` holds the links of the peer's namespace. Returns whether the pair was created.
     pub async fn ensure_veth(&self, name: &str, mtu: u32, peer: &str, there: &Links) -> Result<bool> {
         if let (Some(here), Some(other)) = (self.find(name).await?, there.find(peer).await?)
             && (here.peer, other.peer) == (Some(other.index), Some(here.index))
@@ -189,7 +189,7 @@ impl Links {
         Ok(true)
     }
 
-    /// Makes the bridge `name` if it is missing, and sets it up.
+    /// Creates the bridge `name` if it is missing, and brings it up.
     pub async fn ensure_bridge(&self, name: &str) -> Result<()> {
         if self.find(name).await?.is_none_or(|link| link.kind != "bridge") {
             let message = LinkBridge::new(name).build();
@@ -199,7 +199,7 @@ impl Links {
         self.set_up(name).await
     }
 
-    /// Makes the VXLAN device `name`, unencrypted, to the one machine `remote`, for comparisons.
+    /// Creates an unencrypted point-to-point VXLAN device `name` to `remote`, as a baseline for benchmarks.
     pub async fn create_vxlan(&self, name: &str, vni: u32, local: Ipv4Addr, remote: Ipv4Addr) -> Result<()> {
         let message = LinkVxlan::new(name, vni).local(local).remote(remote).port(VXLAN_PORT).build();
         let action = format!("create vxlan {name}");
@@ -212,7 +212,7 @@ impl Links {
         self.change(name, "attach", |link| link.controller(bridge.index)).await
     }
 
-    /// Deletes link `name`, if it is there. A veth takes its peer along.
+    /// Deletes link `name`, if it exists. Deleting a veth also deletes its peer.
     pub async fn delete(&self, name: &str) -> Result<()> {
         let Some(link) = self.find(name).await? else { return Ok(()) };
         let done = self.handle.link().del(link.index).execute().await;
@@ -227,12 +227,12 @@ impl Links {
         self.change(name, "rename", |link| link.name(new_name)).await
     }
 
-    /// Sets link `name` up.
+    /// Brings link `name` up.
     pub async fn set_up(&self, name: &str) -> Result<()> {
         self.change(name, "set up", |link| link.up()).await
     }
 
-    /// Sets link `name` down.
+    /// Brings link `name` down.
     pub async fn set_down(&self, name: &str) -> Result<()> {
         self.change(name, "set down", |link| link.down()).await
     }
@@ -253,7 +253,7 @@ impl Links {
         .await
     }
 
-    /// Gives link `name` an address, unless it has it already.
+    /// Adds an address to link `name`, unless it is already assigned.
     pub async fn ensure_address(&self, name: &str, address: IpAddr, prefix_len: u8) -> Result<()> {
         let link = self.get(name).await?;
         let done = self.handle.address().add(link.index, address, prefix_len).execute().await;
@@ -318,7 +318,7 @@ impl Links {
         done.map_err(self.failed(format!("set route {route}")))
     }
 
-    /// Deletes a route, if it is there.
+    /// Deletes a route, if it exists.
     pub async fn remove_route(&self, route: &Route) -> Result<()> {
         let message = match self.route_message(route).await {
             Err(error) if error.is_missing() => return Ok(()),
@@ -331,7 +331,7 @@ impl Links {
         }
     }
 
-    /// The routes of one address family, those of table `table` only if given (main is 254).
+    /// The routes of one address family, optionally only those of `table` (main is 254).
     pub async fn routes(&self, ipv6: bool, table: Option<u32>) -> Result<Vec<Route>> {
         let links = self.list().await?;
         let query = if ipv6 {
@@ -487,7 +487,7 @@ impl From<LinkMessage> for Link {
 
 /// The source address of the default route in the calling thread's namespace.
 pub(crate) fn outward(is_ipv4: bool) -> io::Result<IpAddr> {
-    // Documentation addresses, to which nothing is sent: the kernel only looks for a route.
+    // These are documentation addresses. Nothing is sent: the kernel only does a route lookup.
     let (here, there) = if is_ipv4 { ("0.0.0.0:0", "192.0.2.1:9") } else { ("[::]:0", "[2001:db8::1]:9") };
     let socket = UdpSocket::bind(here)?;
     socket.connect(there)?;

@@ -1,4 +1,4 @@
-//! The Linux half: network namespaces, links, routes, TUN devices, packet filter and connection tracking.
+//! Linux kernel interfaces: network namespaces, links, routes, TUN devices, nftables and conntrack.
 //!
 //! All requests go directly to the kernel; no external command is run. Operations named `ensure_…` are idempotent, and
 //! change only what differs.
@@ -26,7 +26,7 @@ pub struct Error {
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
-    /// An error of `action` ("create link ov0") in `place` ("netns /run/…").
+    /// An error of `action` ("create link ov0") at `location` ("netns /run/…").
     pub fn new(action: impl Into<String>, location: impl fmt::Display, source: impl Into<io::Error>) -> Self {
         Self { action: action.into(), location: location.to_string(), source: source.into() }
     }
@@ -36,13 +36,13 @@ impl Error {
         self.source.raw_os_error()
     }
 
-    /// Whether the thing acted on does not exist.
+    /// Whether the target of the operation does not exist.
     pub fn is_missing(&self) -> bool {
         self.source.kind() == io::ErrorKind::NotFound
             || matches!(self.errno(), Some(libc::ENOENT | libc::ENODEV | libc::ESRCH | libc::EADDRNOTAVAIL))
     }
 
-    /// Whether the thing to be made exists already.
+    /// Whether the object to be created already exists.
     pub fn is_present(&self) -> bool {
         self.errno() == Some(libc::EEXIST)
     }

@@ -29,7 +29,7 @@ const HEADER_LEN: usize = 16;
 const BUFFER_LEN: libc::c_int = 32 << 20;
 const READ_LEN: usize = 64 << 10;
 
-/// The longest value of one attribute.
+/// The maximum length of an attribute value.
 const ATTRIBUTE_LEN_MAX: usize = u16::MAX as usize - 4;
 
 /// Writes netfilter messages one after the other.
@@ -74,7 +74,7 @@ impl Writer {
         self.align();
     }
 
-    /// Appends attributes that are encoded already, such as the kernel's own.
+    /// Appends pre-encoded attributes, such as those received from the kernel.
     pub(super) fn raw(&mut self, attributes: &[u8]) {
         self.bytes.extend_from_slice(attributes);
         self.align();
@@ -255,7 +255,7 @@ pub(super) fn text(value: &[u8]) -> String {
     String::from_utf8_lossy(value.strip_suffix(&[0]).unwrap_or(value)).into_owned()
 }
 
-/// A big-endian number of four bytes; 0 if it is none.
+/// Parses a four-byte big-endian number; 0 if the value is not one.
 pub(super) fn number(value: &[u8]) -> u32 {
     value.try_into().map(u32::from_be_bytes).unwrap_or_default()
 }
@@ -310,7 +310,7 @@ fn open_socket() -> io::Result<OwnedFd> {
     let timeout = libc::timeval { tv_sec: 5, tv_usec: 0 };
     option(&fd, libc::SOL_SOCKET, libc::SO_RCVTIMEO, &timeout)?;
     for (force, plain) in [(libc::SO_SNDBUFFORCE, libc::SO_SNDBUF), (libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)] {
-        // Without privilege over the machine the limit of the system applies.
+        // Without `CAP_NET_ADMIN` on the host, the system-wide limit applies.
         option(&fd, libc::SOL_SOCKET, force, &BUFFER_LEN)
             .or_else(|_| option(&fd, libc::SOL_SOCKET, plain, &BUFFER_LEN))?;
     }

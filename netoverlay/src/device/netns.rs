@@ -26,13 +26,13 @@ pub struct Netns {
 }
 
 impl Netns {
-    /// Makes a new namespace and pins it at `path`, whose parent directories are made if missing.
-    /// Fails with `EEXIST` if a namespace is pinned there; a plain file left by a crash is taken over.
+    /// Creates a namespace and pins it at `path`, creating missing parent directories.
+    /// Fails with `EEXIST` if a namespace is pinned there; a plain file left by a crash is reused.
     pub fn create(path: &Path) -> Result<Self> {
         Self::create_with(path, &[])
     }
 
-    /// As [`Netns::create`], with these settings below `/proc/sys` made before anyone can find the namespace.
+    /// Like [`Netns::create`], but applies these sysctls before the namespace becomes visible.
     pub fn create_with(path: &Path, settings: &[(&str, &str)]) -> Result<Self> {
         let failed = |source: io::Error| Error::new("create a network namespace", location_of(path), source);
         if is_pinned(path) {
@@ -51,14 +51,14 @@ impl Netns {
             Ok(())
         })
         .inspect_err(|_| {
-            // Best effort: the file is ours and empty.
+            // Best effort: we created the file, and it is empty.
             let _ = fs::remove_file(path);
         })
         .map_err(failed)?;
         Self::open(path)
     }
 
-    /// Makes a namespace without a pin, which ends with its last handle and socket.
+    /// Creates an unpinned namespace, which is destroyed when its last handle and socket are closed.
     pub fn anonymous() -> Result<Self> {
         let location = "a scratch netns";
         let file = on_thread("netns-create", || {
@@ -81,13 +81,12 @@ impl Netns {
         Ok(Self { file: Arc::new(file), location: location.into() })
     }
 
-    /// Opens the namespace pinned at `path`, made if it is not there.
+    /// Opens the namespace pinned at `path`, creating it if necessary.
     pub fn ensure(path: &Path) -> Result<Self> {
         Self::ensure_with(path, &[])
     }
 
-    /// As [`Netns::ensure`]; a namespace that has to be made gets these settings, one that is there keeps its
-    /// own.
+    /// Like [`Netns::ensure`], but applies these sysctls to a new namespace. An existing one is left unchanged.
     pub fn ensure_with(path: &Path, settings: &[(&str, &str)]) -> Result<Self> {
         match Self::open(path) {
             Err(error) if error.is_missing() => Self::create_with(path, settings),
@@ -103,8 +102,8 @@ impl Netns {
         Ok(Self { file: Arc::new(file), location: location.into() })
     }
 
-    /// Takes away the pin at `path`, if there is one. The namespace dies when nothing else holds it;
-    /// the kernel does that later, so its links' names may be taken for some milliseconds more.
+    /// Removes the pin at `path`, if any. The namespace is destroyed once nothing else references it. The kernel does
+    /// that asynchronously, so its link names may stay in use for a few more milliseconds.
     pub fn remove(path: &Path) -> Result<()> {
         let failed = |source: io::Error| Error::new("remove the bind mount", location_of(path), source);
         while is_pinned(path) {
@@ -123,7 +122,7 @@ impl Netns {
     /// Runs `operation` on a fresh thread inside the namespace and waits for it. The thread exits afterward, so
     /// no other code ever runs in the wrong namespace. Sockets made by `operation` stay in this namespace.
     ///
-    /// Blocks the caller; a panic of `operation` is passed on.
+    /// Blocks the caller, and propagates a panic in `operation`.
     pub fn run<T: Send>(&self, operation: impl FnOnce() -> T + Send) -> Result<T> {
         on_thread("netns", || {
             setns(&*self.file, CloneFlags::CLONE_NEWNET)?;
@@ -149,7 +148,7 @@ impl Netns {
             .map_err(|source| Error::new(format!("read {key}"), self, source))
     }
 
-    /// Whether both handles mean the same namespace.
+    /// Whether both handles refer to the same namespace.
     pub fn is_same(&self, other: &Self) -> bool {
         use std::os::unix::fs::MetadataExt;
         match (self.file.metadata(), other.file.metadata()) {
@@ -195,14 +194,14 @@ fn is_nsfs(file: &fs::File) -> bool {
     nix::sys::statfs::fstatfs(file).is_ok_and(|stat| stat.filesystem_type().0 == NSFS_MAGIC)
 }
 
-/// Writes a setting of the calling thread's namespace, unless it is so already.
+/// Sets a sysctl in the calling thread's namespace, unless it already has that value.
 fn write_sysctl(key: &str, value: &str) -> io::Result<()> {
     let path = Path::new("/proc/sys").join(key);
     let now = fs::read_to_string(&path)?;
     if now.split_whitespace().eq(value.split_whitespace()) { Ok(()) } else { fs::write(&path, value) }
 }
 
-/// Runs `operation` on a thread of its own that is gone when this returns.
+/// Runs `operation` on a dedicated thread, and joins it.
 fn on_thread<T: Send>(name: &str, operation: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     thread::scope(|scope| {
         let worker = thread::Builder::new().name(name.to_owned()).spawn_scoped(scope, operation)?;

@@ -1,4 +1,4 @@
-//! TUN devices: whole IP packets of a namespace as reads and writes on a descriptor of the host's thread.
+//! TUN devices, through which a thread on the host reads and writes the IP packets of a namespace.
 
 use std::{
     fs, io,
@@ -36,7 +36,7 @@ mod calls {
     nix::ioctl_write_ptr_bad!(tun_set_vnet_hdr_size, nix::request_code_write!(b'T', 216, 4), libc::c_int);
 }
 
-/// The kernel's `struct ifreq`, as far as TUN reads it.
+/// The part of the kernel's `struct ifreq` that TUN reads.
 #[repr(C)]
 struct Request {
     name: [u8; NAME_LEN_MAX + 1],
@@ -47,11 +47,11 @@ struct Request {
 /// How a TUN is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// How many queues, each with a descriptor of its own; at least 1.
+    /// The number of queues, each with its own descriptor; at least 1.
     pub queues: usize,
     /// Whether the device, and with it its routes, outlives the descriptors.
     pub persist: bool,
-    /// Whether checksum and segmentation are left to the reader; otherwise each packet has the wire's size.
+    /// Whether checksums and segmentation are offloaded to the reader; otherwise no packet exceeds the MTU.
     pub offload: bool,
     /// Whether it is a TAP: Ethernet frames in place of IP packets.
     pub ethernet: bool,
@@ -63,12 +63,12 @@ impl Default for Options {
     }
 }
 
-/// Opens, and makes if it is missing, the TUN `name` inside `netns`. Each read and write on the (nonblocking)
-/// descriptors is one packet behind a virtio header of [`VNET_HEADER_LEN`] bytes, up to 64 KiB long: checksum
-/// and segmentation of TCP, and of UDP where the kernel can, are left to the reader unless that is declined.
+/// Opens the TUN `name` inside `netns`, creating it if necessary. Each read or write on the nonblocking descriptors is
+/// a virtio header of [`VNET_HEADER_LEN`] bytes followed by one packet of up to 64 KiB. Unless offload is disabled,
+/// the reader handles checksums and segmentation for TCP, and for UDP if the kernel supports it.
 ///
-/// A device that is there must have been made with the same number of queues (1, or more than 1), else
-/// `EINVAL`; one that another process has open fails with `EBUSY`.
+/// Fails with `EINVAL` if an existing device has a different queue mode (single or multiqueue), and with `EBUSY` if
+/// another process has it open.
 pub fn open(netns: &Netns, name: &str, options: Options) -> Result<Vec<OwnedFd>> {
     let failed = |source: io::Error| Error::new(format!("open TUN {name}"), netns, source);
     if name.is_empty() || name.len() > NAME_LEN_MAX || options.queues == 0 {
@@ -101,7 +101,7 @@ fn open_queue(name: &str, options: Options) -> io::Result<OwnedFd> {
         calls::tun_set_vnet_hdr_size(fd, &(VNET_HEADER_LEN as libc::c_int))?;
         if options.offload {
             let offload = TUN_F_CSUM | TUN_F_TSO4 | TUN_F_TSO6;
-            // UDP segmentation exists from Linux 6.2 on.
+            // UDP segmentation offload requires Linux 6.2 or later.
             calls::tun_set_offload(fd, (offload | TUN_F_USO4 | TUN_F_USO6) as libc::c_int)
                 .or_else(|_| calls::tun_set_offload(fd, offload as libc::c_int))?;
         }

@@ -1,4 +1,4 @@
-//! Which firewall the host runs, what it blocks, and the command that changes that.
+//! Detects the host's firewall, determines what it blocks, and suggests the command that allows the traffic.
 
 use std::{fmt, net::IpAddr};
 

@@ -66,7 +66,7 @@ pub(super) fn sync(
             _ => {}
         }
     }
-    // The filter is there before forwarding is enabled, and stays until it is disabled.
+    // The filter is installed before forwarding is enabled, and stays until it is disabled.
     if is_wanted {
         let guard = if *inherited { guard_physical(interfaces) } else { guard_marked(&marked) };
         ensure(nft, table(guard), find(TABLE))?;
@@ -146,7 +146,7 @@ fn table(mut guard: Vec<Rule>) -> Table {
     table
 }
 
-/// Installs the table unless it is there already. A flush of one table removes its rules but keeps its fingerprint.
+/// Installs the table unless it already exists. Flushing a table removes its rules but keeps its fingerprint.
 fn ensure(nft: &Nft, table: Table, present: Option<&packet_filter::Table>) -> Result<()> {
     let has_rules = |chain: &Chain| {
         present

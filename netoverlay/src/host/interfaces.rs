@@ -76,7 +76,7 @@ impl Interface {
         is_uplink(&self.link.name)
     }
 
-    /// Whether it connects the host to another IPv4 network than the overlay's.
+    /// Whether it connects the host to an IPv4 network other than the overlay's.
     pub fn is_external(&self) -> bool {
         self.link.name != "lo" && !self.is_uplink() && self.addresses.iter().any(|(its, _)| its.is_ipv4())
     }

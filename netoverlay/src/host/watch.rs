@@ -14,7 +14,7 @@ use crate::{
     supervisor::Supervised,
 };
 
-/// The least time between two reactions to notifications, which come in bursts.
+/// The debounce interval for notifications, which arrive in bursts.
 const DEBOUNCE: Duration = Duration::from_millis(200);
 /// The poll interval for changes that the kernel does not announce.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,5 +1,5 @@
-//! Connections of this node's gateway to tasks, on this node or another. The gateway chooses the task; peers let it reach
-//! only the ports that the table names.
+//! Connections from this node's gateway to local and remote tasks. The gateway chooses the task; peers allow access
+//! only to the ports listed in the table.
 //!
 //! On a network where the gateway has an address, its connections run through the network like those of a container,
 //! and outlive the daemon. On other networks, the daemon relays connections to other nodes.
@@ -105,8 +105,8 @@ impl Ingress {
         timeout(DIRECT_CONNECT_TIMEOUT, socket.connect(task.into())).await.ok()?.ok()
     }
 
-    /// Connects to a task of a routed service. The task sees the gateway, or that of its network, as its client: a
-    /// connection carries requests of many clients, whose addresses are in the requests.
+    /// Connects to a task of a routed service. The task sees the address of the HTTP gateway or of the network's
+    /// gateway, because one connection carries many clients' requests. Client addresses are in the request headers.
     pub(crate) async fn reach_routed(
         &self,
         network: NetworkId,

@@ -23,7 +23,7 @@ const MEASURE: u8 = 1;
 /// The first message on a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StreamHeader {
-    /// The sender has a client for a task.
+    /// The sender requests a connection to a task on behalf of a client.
     Reach(Request),
     /// A task on the sending node has exited.
     Ended(NetworkId, Ipv4Addr),

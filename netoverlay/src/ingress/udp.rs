@@ -178,8 +178,8 @@ impl Ingress {
         }
     }
 
-    /// Serves a flow as long as its task is to be used. After that the client's next datagram begins another
-    /// flow, to another task.
+    /// Serves a flow while its task remains usable. After that, the client's next datagram starts a new flow to
+    /// another task.
     async fn serve_flow(
         &self,
         client: Client<'_>,
@@ -374,14 +374,14 @@ fn frame(data: &[u8]) -> Bytes {
     bytes.freeze()
 }
 
-/// Datagrams out of a stream.
+/// Reads length-prefixed datagrams from a stream.
 struct Datagrams {
     receiver: Receiver,
     bytes: BytesMut,
 }
 
 impl Datagrams {
-    /// The next one; `None` at the end. Cancel-safe.
+    /// The next datagram; `None` at EOF. Cancel-safe.
     async fn next(&mut self) -> Result<Option<Bytes>, Reset> {
         loop {
             if let Some(&[high, low]) = self.bytes.first_chunk() {
@@ -409,7 +409,7 @@ mod tests {
         let largest = vec![7; 65_507];
         let budget = ByteBudget::default();
         let mut queues = vec![];
-        // One address with as many flows as it may have, all of them full.
+        // One address with the maximum number of flows, each with a full queue.
         for _ in 0..FLOWS.per_source {
             let (waiting, queue) = mpsc::channel(QUEUE_MAX);
             let flow = Flow { waiting, state: Arc::default(), budget: budget.clone() };
@@ -421,7 +421,7 @@ mod tests {
         let held: usize = queues.iter().map(mpsc::Receiver::len).sum();
         assert!(held * largest.len() <= SOURCE_BYTES, "{held} datagrams");
 
-        // Other addresses still have room, until the node has none.
+        // Other addresses can still queue datagrams, until the node's budget is exhausted.
         let mut others = vec![];
         for _ in 0..20 {
             let (waiting, queue) = mpsc::channel(QUEUE_MAX);

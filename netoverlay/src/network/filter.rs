@@ -205,7 +205,7 @@ mod tests {
 
     use super::*;
 
-    /// The table without the many places of a service with client affinity.
+    /// The table's text without the many hash buckets of a service with client affinity.
     fn places_cut(table: &str) -> String {
         let cut = |line: &str| match line.split_once("mod 1024 map { ") {
             Some((start, _)) => format!("{start}mod 1024 map {{ …\n"),

@@ -27,7 +27,7 @@ pub struct GatewayPorts {
 }
 
 impl GatewayPorts {
-    /// Those of the gateway of `node`, if that has an address on the network.
+    /// The ports for the gateway of `node`; `None` if it has no address on the network.
     pub fn new(table: &table::Table, node: &NodeId, network: NetworkId) -> Option<Self> {
         let own = table.gateway_of(node, network)?;
         let mut tasks: BTreeMap<u16, BTreeSet<Ipv4Addr>> = BTreeMap::new();
@@ -58,8 +58,8 @@ pub(super) fn add(table: &mut Table, ports: &GatewayPorts) {
     }
     rules.push(Rule(vec![Statement::Verdict(Verdict::Drop)]));
     table.chains.push(Chain::regular("from-gateway", rules));
-    // While a table is being replaced, a packet may meet the old table's rules and find its sets empty. It then does not come
-    // from a gateway either, and passes.
+    // While a table is being replaced, a packet may hit the old table's rules and find its sets empty. It then does
+    // not match as gateway traffic either, and passes.
     table.sets.push(Set {
         name: "gateway".to_owned(),
         key: vec![Field::IpSource],

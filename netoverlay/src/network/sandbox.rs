@@ -43,8 +43,8 @@ pub struct DnsSockets {
 }
 
 impl Sandbox {
-    /// Makes the namespace of container `id`, pinned at `pin`, or adopts the one that is there. `id` is unique
-    /// on this node for all time; links are named after it.
+    /// Creates the namespace of container `id` pinned at `pin`, or adopts an existing one. `id` must never be reused
+    /// on this node, because links are named after it.
     pub async fn ensure(id: &str, pin: &Path) -> Result<Self> {
         let netns = Netns::ensure_with(
             pin,
@@ -58,7 +58,7 @@ impl Sandbox {
         Ok(Self { id: id.to_owned(), pin: pin.to_owned(), netns, links })
     }
 
-    /// Removes the namespace pinned at `pin`, if it is there, and with it all its links.
+    /// Removes the namespace pinned at `pin` and all its links, if it exists.
     pub async fn remove(pin: &Path) -> Result<()> {
         // A hanging process must not keep the links, whose names the next container may need.
         remove_with_links(pin, |link| link.kind == "veth").await
@@ -116,8 +116,8 @@ impl Sandbox {
     }
 }
 
-/// The last of the groups 0, 1, 2 … that exist here: a user namespace may lack some, and the kernel refuses a
-/// range that ends outside.
+/// The highest GID in the contiguous range from 0 that is mapped here. A user namespace may not map all GIDs, and the
+/// kernel rejects a range that ends at an unmapped one.
 fn last_group() -> u32 {
     let map = fs::read_to_string("/proc/self/gid_map").unwrap_or_default();
     last_group_of(&map).unwrap_or(0)

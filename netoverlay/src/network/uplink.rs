@@ -35,12 +35,12 @@ pub struct Uplink {
 }
 
 impl Uplink {
-    /// Makes the uplink of the network whose links are `near`, or repairs it.
+    /// Creates or repairs the uplink of the network whose links are `near`.
     pub async fn ensure(&self, near: &Links, mtu: u32) -> Result<()> {
         self.connect(near, mtu, false).await
     }
 
-    /// Makes an uplink for a probe. Its addresses come from the end of the pool, so that it does not race with a
+    /// Creates an uplink for a probe. Its addresses come from the end of the pool, so that it does not race with a
     /// daemon for the same ones.
     pub(crate) async fn ensure_transient(&self, near: &Links) -> Result<()> {
         self.connect(near, 1280, true).await

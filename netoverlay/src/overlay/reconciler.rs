@@ -109,7 +109,7 @@ impl Reconciler {
     pub async fn run(mut self, mut calls: mpsc::Receiver<Call>, mut inbox: Inbox) {
         let mut part = Supervised::new("networks");
         while part.panics(self.listen(&mut calls, &mut inbox)).await {
-            // The comparison with the kernel completes whatever was half done.
+            // Reconciliation completes any interrupted work.
             self.reconcile_at = Instant::now();
         }
         self.stop.cancel();
@@ -204,7 +204,7 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Gives the data thread its routes.
+    /// Sends the current routes to the data thread.
     fn route(&self) {
         let mut routes = Routes::new(&self.desired, &self.node);
         routes.linger(&self.released_addresses, &self.node);
@@ -287,14 +287,14 @@ impl Reconciler {
         }
     }
 
-    /// Compares the kernel with the table and with everything made before, and repairs the differences.
+    /// Compares the kernel state with the table and with everything created earlier, and repairs any drift.
     async fn repair(&mut self) {
         self.reconcile_at = Instant::now() + RECONCILE_INTERVAL;
         for id in self.networks.ids() {
             let Some(network) = self.networks.get(id) else { continue };
             if let Err(error) = self.repair_network(id, &network).await {
                 self.problem(id, &error);
-                // The network is made again, below or at the next attempt.
+                // The network is recreated, below or at the next attempt.
                 self.mesh.remove_device(id);
                 self.networks.remove(id);
             }
@@ -347,7 +347,7 @@ impl Reconciler {
         self.emit(Event::Peer(event));
     }
 
-    /// Makes the kernel agree with the table.
+    /// Reconciles the kernel state with the table.
     async fn reconcile(&mut self) {
         self.remove_retired().await;
         let table = self.view.borrow().table.clone();
@@ -363,7 +363,7 @@ impl Reconciler {
         for id in &needed {
             let was_healthy = self.networks.get(*id).is_some() && !self.problems.contains_key(id);
             let ensured = match self.ensure_network(*id).await {
-                // Containers may have been attached before the network was made.
+                // Containers may have been attached before the network was created.
                 Ok(network) if !was_healthy => self.attach_all(*id, &network).await,
                 ensured => ensured.map(drop),
             };

@@ -1,6 +1,6 @@
-//! The connections to the other nodes: one UDP socket, one QUIC connection for each pair of nodes, packets of
-//! all networks as datagrams and published ports as streams. A thread of its own drives them; [`Mesh`] is its
-//! handle.
+//! The connections to the other nodes: one UDP socket, and one QUIC connection per pair of nodes. Overlay packets
+//! travel as datagrams, and traffic for published ports as streams. A dedicated data thread drives the connections;
+//! [`Mesh`] is its handle.
 
 pub mod seal;
 mod socket;
@@ -49,8 +49,8 @@ const BARRIER_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 pub struct Config {
     /// This node.
     pub node: NodeId,
-    /// Where its socket listens, in the calling thread's network namespace. A wildcard of either family stands for
-    /// both, as far as the kernel has them.
+    /// The listen address, in the calling thread's network namespace. A wildcard of either family is dual-stack if the
+    /// kernel supports it.
     pub listen: SocketAddr,
     /// The server-side TLS configuration: TLS 1.3, requires a client certificate and verifies it.
     pub server: Arc<rustls::ServerConfig>,
@@ -59,7 +59,7 @@ pub struct Config {
     pub client: Arc<rustls::ClientConfig>,
     /// The server name (SNI) in the handshake.
     pub server_name: String,
-    /// Reads the node out of a certificate.
+    /// Extracts the node ID from a certificate.
     pub identity: Arc<dyn Identity>,
     /// The secret for QUIC stateless reset tokens, with which peers notice immediately that this node has restarted.
     /// The same after each start, different on each node.
@@ -93,7 +93,7 @@ pub enum Event {
         /// The reason.
         why: String,
     },
-    /// The data thread has failed and restarted: connections are made again, and streams are reset.
+    /// The data thread has failed and restarted: connections are reestablished, and streams are reset.
     Restarted {
         /// The failure.
         why: String,
@@ -173,10 +173,10 @@ pub enum StartError {
         /// The OS error.
         source: io::Error,
     },
-    /// A TLS configuration without the cipher QUIC starts with.
+    /// The TLS configuration lacks the cipher suite for QUIC Initial packets.
     #[error("the overlay's TLS configuration lacks TLS 1.3 with AES-128-GCM")]
     Tls,
-    /// The thread, or the eventfd that wakes it, could not be made.
+    /// The thread, or the eventfd that wakes it, could not be created.
     #[error("cannot start the overlay's data thread")]
     Thread(#[source] io::Error),
 }
@@ -240,7 +240,7 @@ impl Mesh {
         let listen = socket.local_addr().map_err(StartError::Thread)?;
         let wake = Arc::new(wake::Wake::new().map_err(StartError::Thread)?);
         let counters = Arc::new(Counters::default());
-        // Bounded by the events there can be: two for each change of a peer, and refusals are limited in time.
+        // Bounded in practice: each peer change causes two events, and rejections are rate-limited.
         let (events, event_receiver) = mpsc::unbounded_channel();
         let (accepted, accept) = mpsc::channel(BACKLOG);
         let driver = thread::Driver::new(config, socket, wake.clone(), counters.clone(), events, accepted)

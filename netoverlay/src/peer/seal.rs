@@ -29,7 +29,7 @@ const UNKNOWN: u8 = 2;
 const LABEL: &[u8] = b"EXPORTER-rswarm-overlay-packet";
 /// Bytes of a key, and of a nonce.
 const KEY_LEN: usize = 16;
-/// The size of the secret from which a key is made, in bytes.
+/// The size of the key material, in bytes.
 pub const MATERIAL: usize = 2 * KEY_LEN;
 
 /// The maximum number of packets per key. The cipher would allow as many as there are packet numbers (RFC 10032); a
@@ -37,16 +37,16 @@ pub const MATERIAL: usize = 2 * KEY_LEN;
 const PACKETS_MAX: u32 = 1 << 23;
 /// The maximum lifetime of a key; a live receiver has offered another one by then.
 const KEY_LIFETIME: Duration = Duration::from_secs(600);
-/// After so many packets, or this long, the receiver offers another key.
+/// After this many packets, or this long, the receiver offers a new key.
 const RENEW_PACKETS: u32 = 1 << 22;
 const RENEW_AFTER: Duration = Duration::from_secs(120);
-/// For this long after its successor's first use, a key still opens packets in flight.
+/// How long a key still decrypts in-flight packets after its successor's first use.
 const LINGER: Duration = Duration::from_secs(3);
 /// An unaccepted offer is resent after this long, with exponential backoff.
 const REPEAT: Duration = Duration::from_millis(100);
 const REPEAT_DOUBLINGS: u32 = 7;
-/// After so many offers another key is offered: the other side may have taken this one and lost it since, and
-/// takes none twice.
+/// After this many attempts, a new key is offered: the peer may have accepted this one and lost it since, and never
+/// accepts the same offer twice.
 const OFFERED_MAX: u32 = 3;
 
 /// A non-QUIC datagram, classified by its header.
@@ -91,8 +91,8 @@ pub fn unknown(index: u32) -> [u8; 5] {
     [UNKNOWN, a, b, c, d]
 }
 
-/// The secret bytes that `offer` stands for, made by the side `receiver` of an established connection. `label` keeps
-/// keys for different purposes apart.
+/// Derives the key material for `offer`, which the `receiver` side of an established connection has sent. `label`
+/// provides domain separation.
 pub(super) fn exported(
     connection: &Connection,
     label: &[u8],
@@ -106,14 +106,14 @@ pub(super) fn exported(
     Some(material)
 }
 
-/// A key with its part of the nonces, for AEGIS-128L (RFC 10032).
+/// An AEGIS-128L key with its nonce base (RFC 10032).
 pub struct Key {
     key: [u8; KEY_LEN],
     iv: [u8; KEY_LEN],
 }
 
 impl Key {
-    /// A key made of secret bytes.
+    /// Creates a key from key material.
     pub fn new(material: &[u8; MATERIAL]) -> Self {
         let (mut key, mut iv) = ([0; KEY_LEN], [0; KEY_LEN]);
         key.copy_from_slice(&material[..KEY_LEN]);
@@ -121,7 +121,7 @@ impl Key {
         Self { key, iv }
     }
 
-    /// The key that `offer` stands for, made by the side `receiver` of an established connection.
+    /// Derives the key for `offer`, which the `receiver` side of an established connection has sent.
     fn of(connection: &Connection, receiver: Side, offer: &Offer) -> Option<Self> {
         exported(connection, LABEL, receiver, offer).map(|material| Self::new(&material))
     }
@@ -133,22 +133,21 @@ impl Key {
     }
 }
 
-/// A key that the other side seals with.
+/// A key for decrypting the peer's packets.
 struct Opening {
     offer: Offer,
     key: Key,
     window: Window,
     made: Instant,
-    /// When the key is forgotten, once its successor is in use.
+    /// When the key expires; set once its successor is in use.
     until: Option<Instant>,
 }
 
-/// A key that this side seals with.
+/// A key for encrypting outgoing packets.
 struct Sealing {
     index: u32,
     key: Key,
-    /// The next packet's number. Only ever grows, and a key is taken from one offer once: no nonce is used
-    /// twice.
+    /// The next packet number. It only increases, and each offer is accepted once, so no nonce is ever reused.
     next: u32,
     since: Instant,
 }
@@ -168,37 +167,37 @@ pub struct Seals {
     /// The keys that this side has offered, oldest first; two at most.
     opening: Vec<Opening>,
     sealing: Option<Sealing>,
-    /// The number of the last offer that was taken.
+    /// The number of the last accepted offer.
     taken: Option<u32>,
     offered: Option<Instant>,
     /// How many offers there have been since a key was used.
     offers: u32,
-    /// Whether packets have arrived otherwise than with the newest key.
+    /// Whether packets have arrived that did not use the newest key.
     needs_offer: bool,
-    /// Packets opened, of all keys.
+    /// The number of packets decrypted, across all keys.
     opened: u64,
 }
 
 impl Seals {
-    /// How many packets were opened.
+    /// The number of packets decrypted.
     pub fn opened(&self) -> u64 {
         self.opened
     }
 
-    /// Makes a key for the other side from `offer`. Returns the number of a key that is forgotten in exchange.
+    /// Derives a key for the peer's packets from `offer`. Returns the number of the key that it evicts, if any.
     pub fn offer(&mut self, connection: &Connection, offer: Offer, now: Instant) -> Option<u32> {
         let key = Key::of(connection, connection.side(), &offer)?;
         self.add(key, offer, now)
     }
 
-    /// As [`Seals::offer`], with the key that the offer stands for.
+    /// Like [`Seals::offer`], with the key already derived.
     pub fn add(&mut self, key: Key, offer: Offer, now: Instant) -> Option<u32> {
         let unused = self.opening.last().is_some_and(|newest| newest.window.next() == 0);
         // A key in use stays.
         let over = if unused { self.opening.len() - 1 } else { 0 };
         let dropped = if self.opening.len() > 1 { Some(self.opening.remove(over).offer.index) } else { None };
         self.opening.push(Opening { offer, key, window: Window::default(), made: now, until: None });
-        // If the last key was never used, the count goes on, so that offers become ever rarer.
+        // If the last key was never used, the counter keeps growing, so that offers back off.
         self.offers = if unused { self.offers.saturating_add(1) } else { 1 };
         (self.offered, self.needs_offer) = (Some(now), false);
         dropped
@@ -215,7 +214,7 @@ impl Seals {
         self.taken.is_none_or(|taken| (1..1 << 31).contains(&offer.index.wrapping_sub(taken)))
     }
 
-    /// As [`Seals::take_offer`], with the key that the offer stands for.
+    /// Like [`Seals::take_offer`], with a function that derives the key.
     pub fn take(&mut self, offer: &Offer, now: Instant, key: impl FnOnce() -> Option<Key>) -> bool {
         if self.is_newer(offer)
             && let Some(key) = key()
@@ -327,7 +326,7 @@ impl Seals {
         Some(self.opening.remove(over).offer.index)
     }
 
-    /// Forgets all keys for good; returns the numbers of those offered.
+    /// Permanently discards all keys; returns the numbers of the offered ones.
     pub fn clear(&mut self) -> impl Iterator<Item = u32> {
         self.sealing = None;
         self.opening.drain(..).map(|opening| opening.offer.index)
@@ -336,7 +335,7 @@ impl Seals {
 
 #[cfg(test)]
 impl Seals {
-    /// Pretends that so many packets have been sealed.
+    /// Advances the packet number, as if this many packets had been sealed.
     pub fn skip_to(&mut self, packets: u32) {
         self.sealing.as_mut().expect("there is a key").next = packets;
     }
@@ -347,7 +346,7 @@ impl Seals {
     }
 }
 
-/// An opened packet.
+/// A decrypted packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Opened {
     /// Its length, in bytes.
@@ -509,7 +508,7 @@ mod tests {
     fn a_key_that_was_taken_and_lost_before_its_first_use_is_followed_by_another() {
         let now = Instant::now();
         let (mut from, mut to) = pair(now);
-        // By its age, or because of a forged message that it is not known.
+        // The key is lost, either through expiry or through a forged "unknown key" message.
         from.forget(7);
         let mut at = now;
         let another = loop {

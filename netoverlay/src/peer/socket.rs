@@ -1,4 +1,4 @@
-//! The overlay's UDP socket: many segments per system call in both directions (UDP_SEGMENT, UDP_GRO).
+//! The overlay's UDP socket, which batches segments in both directions (`UDP_SEGMENT`, `UDP_GRO`).
 
 use std::{
     io, mem,
@@ -11,7 +11,7 @@ use std::{
 use rustix::event::{PollFd, PollFlags, Timespec};
 use socket2::{Domain, Socket, Type};
 
-/// Wanted size of the kernel's buffers, in bytes: bursts of many peers come at once.
+/// The requested size of the socket buffers, in bytes. Bursts from many peers can arrive at once.
 const BUFFER: libc::c_int = 8 << 20;
 /// How long one send may wait for space in the socket's buffer.
 const SEND_TIMEOUT: Duration = Duration::from_millis(5);
@@ -71,11 +71,11 @@ impl Udp {
             [(libc::SO_RCVBUFFORCE, libc::SO_RCVBUF), (libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)]
         {
             if set(&socket, libc::SOL_SOCKET, forced, BUFFER).is_err() {
-                // Without CAP_NET_ADMIN the kernel grants what its limit allows.
+                // Without `CAP_NET_ADMIN`, the kernel caps the size at the system limit.
                 set(&socket, libc::SOL_SOCKET, plain, BUFFER)?;
             }
         }
-        // The path's size is probed by QUIC; the kernel must neither fragment nor believe a forged report.
+        // QUIC probes the path MTU; the kernel must neither fragment nor trust a forged ICMP error.
         set(&socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_PROBE)?;
         let is_wildcard = libc::c_int::from(address.ip().is_unspecified());
         if address.is_ipv4() {
@@ -98,7 +98,7 @@ impl Udp {
         self.socket.local_addr()
     }
 
-    /// Sends `bytes` as datagrams of `segment` bytes. Datagrams that the network does not take are lost.
+    /// Sends `bytes` as datagrams of `segment` bytes. Datagrams that cannot be sent are dropped.
     pub fn send(&self, to: Path, bytes: &[u8], segment: usize) {
         if bytes.len() > segment && self.segments.load(Ordering::Relaxed) {
             match self.send_with_retry(to, bytes, Some(segment)) {
@@ -170,8 +170,8 @@ impl Udp {
         if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
     }
 
-    /// Reads the datagrams that have come in from one sender; `None` when none waits. Bytes that do not fit
-    /// into `buffer` are lost, so it should have room for [`DATAGRAM_MAX`] bytes.
+    /// Reads a batch of datagrams from one sender; `None` if none is queued. Bytes that do not fit into `buffer` are
+    /// lost, so it should hold [`DATAGRAM_MAX`] bytes.
     pub fn receive(&self, buffer: &mut [u8]) -> Option<Received> {
         loop {
             match self.receive_once(buffer) {

@@ -66,7 +66,7 @@ pub struct Sender {
 }
 
 impl Sender {
-    /// Queues `data`; waits while the peer does not read. Not cancel-safe: if cancelled, part of `data` may
+    /// Queues `data`, waiting while the peer is not reading. Not cancel-safe: if canceled, part of `data` may
     /// have been sent.
     pub async fn send(&mut self, mut data: Bytes) -> Result<(), Reset> {
         while !data.is_empty() {
@@ -76,7 +76,7 @@ impl Sender {
         Ok(())
     }
 
-    /// Ends the direction: the peer reads all that was sent, then the end.
+    /// Closes the sending half: the peer reads all data that was sent, and then EOF.
     pub async fn finish(mut self) -> Result<(), Reset> {
         self.push(Out::Finish).await
     }
@@ -106,7 +106,7 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// The next chunk; `None` at the end. Cancel-safe.
+    /// The next chunk; `None` at EOF. Cancel-safe.
     pub async fn receive(&mut self) -> Result<Option<Bytes>, Reset> {
         if let Some(data) = self.put_back.take() {
             return Ok(Some(data));
@@ -155,7 +155,7 @@ pub(super) struct End {
     shared: Arc<Shared>,
 }
 
-/// Makes the two ends of the stream `key`.
+/// Creates both ends of the stream `key`.
 pub(super) fn pair(key: Key, wake: Arc<Wake<Command>>, round_trip: Duration) -> (Stream, End) {
     let (out, from_app) = mpsc::channel(CHUNKS);
     let (to_app, incoming) = mpsc::channel(CHUNKS);
@@ -173,7 +173,7 @@ pub(super) fn pair(key: Key, wake: Arc<Wake<Command>>, round_trip: Duration) -> 
 const ABANDONED: quinn_proto::VarInt = quinn_proto::VarInt::from_u32(0);
 
 impl End {
-    /// Moves as much as possible in both directions. `true` when both have ended.
+    /// Transfers as much data as possible in both directions. Returns `true` when both are closed.
     pub fn turn(&mut self, connection: &mut quinn_proto::Connection) -> bool {
         self.shared.notified.store(false, Ordering::Release);
         self.write(connection);
@@ -181,7 +181,7 @@ impl End {
         self.to_app.is_none() && self.from_app.is_none()
     }
 
-    /// Notes that the peer reads no more of this direction.
+    /// Records that the peer has stopped reading (`STOP_SENDING`).
     pub fn stopped(&mut self) {
         self.from_app = None;
     }
@@ -195,7 +195,7 @@ impl End {
                 None => match channel.try_recv() {
                     Ok(Out::Data(data)) => data,
                     Ok(Out::Finish) => {
-                        // Fails only if the peer has stopped the stream, and then the end does not matter.
+                        // Fails only if the peer has stopped the stream, in which case the FIN does not matter.
                         let _ = stream.finish();
                         self.from_app = None;
                         return;

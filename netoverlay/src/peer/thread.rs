@@ -59,15 +59,14 @@ mod tests;
 const DEVICE_READS: usize = 4;
 /// With more handshakes in progress than this, unknown clients must validate their address first (QUIC Retry).
 const HANDSHAKES: usize = 64;
-/// The thread's nice value: the packets of all containers wait for it, so it goes before the daemon's other
-/// threads.
+/// The thread's nice value. All container traffic depends on it, so it has priority over the daemon's other threads.
 const NICE: i32 = -10;
-/// How long peers may take to acknowledge the last bytes of streams when the thread is to stop.
+/// How long peers may take to acknowledge the last bytes of streams during shutdown.
 const STOP_GRACE_PERIOD: Duration = Duration::from_millis(200);
 /// If the thread wakes more than this after its deadline, it was itself stalled.
 const STALL_THRESHOLD: Duration = Duration::from_millis(100);
 
-/// The QUIC settings for each endpoint that this thread begins.
+/// The QUIC settings for each endpoint that this thread creates.
 struct Quic {
     endpoint: Arc<EndpointConfig>,
     server: Arc<ServerConfig>,
@@ -83,9 +82,9 @@ pub(super) struct Driver {
     counters: Arc<Counters>,
     events: mpsc::UnboundedSender<Event>,
     accepted: mpsc::Sender<(NodeId, Stream)>,
-    /// Commands that were received and not carried out yet.
+    /// Commands that were received but not yet executed.
     pending: VecDeque<Command>,
-    /// When the thread stops at the latest, once it was told to.
+    /// The shutdown deadline, once a stop was requested.
     stopping: Option<Instant>,
     endpoint: Endpoint,
     routes: Routes,
@@ -97,7 +96,7 @@ pub(super) struct Driver {
     /// The next key's number.
     next_key: u32,
     random: SystemRandom,
-    /// When a sender was last told that its key is not known.
+    /// When the last "unknown key" message was sent.
     unknown_at: Option<Instant>,
     serial: u64,
     devices: FastMap<NetworkId, OwnedFd>,
@@ -139,7 +138,7 @@ impl Driver {
         Ok(Self::begin(config, quic, socket, wake, counters, events, accepted))
     }
 
-    /// Makes a driver without connections, routes and devices.
+    /// Creates a driver without connections, routes or devices.
     fn begin(
         config: Config,
         quic: Quic,
@@ -149,10 +148,10 @@ impl Driver {
         events: mpsc::UnboundedSender<Event>,
         accepted: mpsc::Sender<(NodeId, Stream)>,
     ) -> Self {
-        // Key numbers start at random, so that a key from before a restart is not taken for a new one.
+        // Key numbers start at a random value, so that a key from before a restart is not mistaken for a new one.
         let random = SystemRandom::new();
         let mut next_key = [0; 4];
-        // If there is no randomness, any start will do, because no keys can be made either.
+        // Without randomness, any start value will do, because no keys can be generated either.
         let _ = random.fill(&mut next_key);
         Self {
             endpoint: Endpoint::new(quic.endpoint.clone(), Some(quic.server.clone()), true, None),
@@ -206,7 +205,7 @@ impl Driver {
         }
     }
 
-    /// Does everything that is due at `now` or was found by the last sleep; `false` when told to stop.
+    /// Runs one iteration: handles the timers due at `now` and the last poll's events. Returns `false` to stop.
     fn turn(&mut self, now: Instant) -> bool {
         if self.ready.eventfd {
             self.pending.extend(self.wake.take());
@@ -216,7 +215,7 @@ impl Driver {
             self.read_socket(now);
         }
         if self.barriers.are_due() {
-            // Packets that have come since the sleep are also sent before the barriers.
+            // Packets that have arrived since the last poll are also sent before the barriers.
             self.ready.devices.clear();
             self.ready.devices.extend(self.devices.keys().copied());
         }
@@ -278,9 +277,9 @@ impl Driver {
         Ok(())
     }
 
-    /// Carries out the pending commands, up to the one to stop.
+    /// Executes the pending commands, up to the first stop command.
     fn commands(&mut self, now: Instant) {
-        // One by one, so that a command that makes the thread panic does not lose those behind it.
+        // One at a time, so that a command that panics does not lose the commands queued after it.
         while let Some(command) = self.pending.pop_front() {
             match command {
                 Command::Routes(routes) => self.route(routes, now),
@@ -370,7 +369,7 @@ impl Driver {
         );
     }
 
-    /// Reads packets from the devices that have some; `true` if none is left.
+    /// Reads packets from the readable devices; `true` if all were drained.
     fn read_devices(&mut self, now: Instant) -> bool {
         let mut all_read = true;
         let mut buffer = mem::take(&mut self.buffer);
@@ -387,7 +386,7 @@ impl Driver {
                 };
                 #[cfg(test)]
                 restart::trap(restart::FROM_CONTAINER, &buffer[..length]);
-                // The sender has to make smaller packets.
+                // The packet exceeds the path MTU, so its sender gets an ICMP error.
                 if let Some(fits) = self.send(network, &buffer[..length], now)
                     && let Some(gateway) = self.routes.gateway(network)
                     && let Some(report) = too_big::report(&buffer[VIRTIO..length], gateway, fits)
@@ -444,7 +443,7 @@ impl Driver {
             self.links.remove(&handle);
             self.keys.retain(|_, whose| *whose != handle);
             self.barriers.forget(handle);
-            // QUIC reuses the handle, and does not announce every end with an event.
+            // QUIC reuses the handle, and does not emit an event for every close.
             self.report_closed(handle, Fault::Transport("the connection was closed".into()), now);
         }
     }
@@ -479,7 +478,7 @@ impl Driver {
         while let Some(id) = link.connection.streams().accept(Dir::Bi) {
             let Some(peer) = &peer else { continue };
             let stream = link.adopt(handle, id, &self.wake);
-            // If the stream is not taken, its halves are dropped here, and that resets it.
+            // If the stream cannot be queued, its halves are dropped here, which resets it.
             if self.accepted.try_send((peer.clone(), stream)).is_err() {
                 tracing::debug!(%peer, "stream rejected: the accept queue is full");
             }

@@ -25,19 +25,18 @@ const ALPN: &[u8] = b"rswarm-overlay/1";
 /// The maximum UDP payload until the path is probed, in bytes. Ethernet allows a little more, but there may be a
 /// tunnel on the path. A smaller MTU is detected as a black hole, and QUIC then falls back to 1200.
 const INITIAL_MTU: u16 = 1452;
-/// The path is probed to within this many bytes, because networks are made for exactly the size that fits.
+/// The granularity of MTU discovery, in bytes. It is exact, because networks use the largest MTU that fits.
 const MTU_STEP: u16 = 1;
-/// A connection without a packet for this long is given up, and the clients served by it are reset; suspicion
-/// comes far earlier.
+/// The idle timeout, after which a connection is closed and its clients are reset. The peer becomes suspect much
+/// earlier.
 const IDLE: Duration = Duration::from_secs(10);
-/// QUIC sends a packet at least this often, however many are sealed without it: otherwise it would take a busy
-/// connection for idle, and its measurements of the path would be outdated.
+/// The QUIC keepalive interval. QUIC does not see sealed packets, so it would otherwise consider a busy connection
+/// idle, and its path measurements would be outdated.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// Assumed round trip before the first is measured: a lost handshake packet is sent again after three of
-/// these.
+/// The assumed RTT before the first measurement. A lost handshake packet is retransmitted after three RTTs.
 const INITIAL_RTT: Duration = Duration::from_millis(50);
-/// Unacknowledged bytes in flight. The inner flows have their own congestion control, and a second one under
-/// them halves the throughput at 0.5 % loss; beyond `u32::MAX` pacing is off, too.
+/// The congestion window, in bytes. The inner flows have their own congestion control, and a second one beneath them
+/// halves the throughput at 0.5% loss. A window above `u32::MAX` also disables pacing.
 const WINDOW: u64 = 1 << 33;
 
 /// Finds the node that a certificate belongs to.

@@ -10,11 +10,11 @@ use crate::{
     },
 };
 
-/// The MTU of an Ethernet, in bytes.
+/// The Ethernet MTU, in bytes.
 const ETHERNET: u32 = 1500;
 /// The maximum MTU that is trusted, in bytes: jumbo frames. The loopback and some fabrics claim more.
 const JUMBO: u32 = 9000;
-/// Every path of QUIC carries this much (RFC 9000, 14), in bytes.
+/// The UDP payload size that every QUIC path must support (RFC 9000, section 14), in bytes.
 const PAYLOAD_MIN: u32 = 1200;
 /// The headers of IP and UDP, with IPv4 and with IPv6, in bytes.
 const UDP_IPV4: u32 = 28;
@@ -22,7 +22,7 @@ const UDP_IPV6: u32 = 48;
 /// The overhead of QUIC in a datagram, with the connection ids that are used here, in bytes.
 const QUIC: u32 = 38;
 
-/// The largest messages between nodes.
+/// The size limits for packets between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Underlay {
     payload: u16,

@@ -8,7 +8,7 @@ use std::{
 
 use rustix::event::EventfdFlags;
 
-/// The queue. Its senders bound it: one entry for each stream at most, and one for each call in progress.
+/// The queue. It is bounded by its senders: at most one entry per stream, and one per call in progress.
 #[derive(Debug)]
 pub(super) struct Wake<T> {
     eventfd: OwnedFd,

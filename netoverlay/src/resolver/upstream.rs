@@ -1,4 +1,4 @@
-//! Queries DNS servers outside of the overlay. The first one that resolves the name, or denies it, is authoritative.
+//! Queries upstream DNS servers. The first response that resolves the name or denies its existence is used.
 
 use std::{
     io,
@@ -94,9 +94,9 @@ mod tests {
     use super::*;
     use crate::decide::names;
 
-    /// Starts a name server that gives every question the same answer.
+    /// Starts a DNS server that sends the same response to every query.
     async fn server(code: ResponseCode) -> SocketAddr {
-        // Another program may have the TCP port with the number of a free UDP port.
+        // The port that is free for UDP may be in use for TCP.
         let (udp, tcp, address) = loop {
             let udp = UdpSocket::bind("127.0.0.1:0").await.unwrap();
             let address = udp.local_addr().unwrap();

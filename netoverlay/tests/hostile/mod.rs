@@ -1,5 +1,5 @@
-//! Hostile bytes for the functions that parse them: for the fuzzer, and for the tests that replay its corpus.
-//! Each function here takes any input, and fails if the result is not sound.
+//! Fuzz targets for the parsers, used by the fuzzer and by the tests that replay its corpus. Each function accepts
+//! arbitrary input, and panics if an invariant is violated.
 
 use rswarm_netoverlay::{
     decide::{
@@ -56,8 +56,8 @@ fn table() -> Table {
     }
 }
 
-/// Datagrams of a peer, each behind its length in two bytes: checks their headers, sources and destinations,
-/// and how they are joined.
+/// Treats the input as a peer's datagrams, each with a two-byte length prefix. Checks their headers, sources and
+/// destinations, and how they are coalesced.
 pub fn datagrams(mut bytes: &[u8]) {
     const PEER: Slot = 0;
     let routes = Routes::new(&table(), &NodeId::new("a"));
@@ -84,7 +84,7 @@ pub fn datagrams(mut bytes: &[u8]) {
     let payload = |packets: &[Vec<u8>]| packets.iter().map(Vec::len).sum::<usize>();
     assert!(joined.len() <= taken.len());
     assert!(payload(&joined) <= taken.iter().map(|(_, packet)| packet.len() + VIRTIO).sum());
-    // The kernel gets only packets that it could have handed over itself.
+    // The kernel receives only packets that it could have produced itself.
     let mut again = 0;
     for packet in &joined {
         split(packet, |_, _, _| again += 1).expect("what is joined can be cut");
@@ -92,7 +92,7 @@ pub fn datagrams(mut bytes: &[u8]) {
     assert!(again >= joined.len() && again <= taken.len());
 }
 
-/// The secret bytes of a key. They depend on the whole input, so that the fuzzer cannot learn a sealed packet
+/// The key material. It depends on the whole input, so that the fuzzer cannot learn a sealed packet
 /// in one run and pass it as a forgery in another.
 fn material(bytes: &[u8], number: u32) -> [u8; MATERIAL] {
     let mut material = [0; MATERIAL];
@@ -106,8 +106,8 @@ fn material(bytes: &[u8], number: u32) -> [u8; MATERIAL] {
     material
 }
 
-/// The mishaps of packets sealed without QUIC: one byte selects the mishap, the next the packet. In every
-/// case, an opened packet was sealed by the sender, and is opened only once.
+/// Injects faults into sealed packets: one byte selects the fault, the next the packet. A packet that decrypts must
+/// always have been sealed by the sender, and is accepted only once.
 pub fn sealed(bytes: &[u8]) {
     let now = Instant::now();
     let (mut from, mut to) = (Seals::default(), Seals::default());
@@ -171,7 +171,7 @@ pub fn sealed(bytes: &[u8]) {
     }
 }
 
-/// A packet from the device: how it is cut, where it goes, and the report if it is too large.
+/// A packet from the device: checks its segmentation, its routing, and the ICMP error if it is too large.
 pub fn packet(bytes: &[u8]) {
     let routes = Routes::new(&table(), &NodeId::new("a"));
     let whole = bytes.get(VIRTIO..).unwrap_or_default();
@@ -193,7 +193,7 @@ pub fn packet(bytes: &[u8]) {
     }
 }
 
-/// A container's question to its name server.
+/// A container's query to its DNS server.
 pub fn question(bytes: &[u8]) {
     let names = Names::new(&table());
     for transport in [Transport::Udp, Transport::Tcp] {

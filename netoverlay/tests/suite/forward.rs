@@ -1,4 +1,4 @@
-//! Routing, as tables and properties, and hostile bytes replayed from `fuzz/corpus`.
+//! Table-driven and property tests for routing, and a replay of the inputs in `fuzz/corpus`.
 
 use crate::hostile;
 use std::{net::Ipv4Addr, time::Instant};
@@ -96,7 +96,7 @@ fn an_outgoing_packet_goes_to_the_owner_of_its_destination() {
         (1, TCP, 10, 11, Ok(B)),
         (1, TCP, 10, 12, Ok(C)),
         (2, TCP, 20, 10, Ok(B)),
-        // The source is no task of this node in that network, though it is in the other.
+        // The source belongs to a task of this node in the other network, but not in this one.
         (2, TCP, 10, 10, Err(Reason::ForeignSource)),
         (1, TCP, 99, 11, Err(Reason::ForeignSource)),
         (1, TCP, 10, 99, Err(Reason::NoRoute)),

@@ -1,4 +1,4 @@
-//! Packets and connections: the decisions, meshes over the loopback, the kernel, and whole overlays.
+//! Integration tests: the sans-IO logic, meshes on the loopback interface, kernel interfaces, and complete overlays.
 
 mod forward;
 #[path = "../hostile/mod.rs"]

@@ -1,4 +1,4 @@
-//! Meshes over the loopback: packets, streams, identity and silence. A socket pair stands for each device.
+//! Meshes on the loopback interface: packets, streams, identity and liveness. Socket pairs simulate the devices.
 
 use std::{
     net::{Ipv4Addr, SocketAddr, UdpSocket},
@@ -42,7 +42,7 @@ fn start(authority: &Authority, name: &str) -> Member {
     start_as(authority, name, name, loopback())
 }
 
-/// Starts the node `name` with the certificate of `holder`, on an Ethernet.
+/// Starts the node `name` with the certificate of `holder`, and the Ethernet MTU.
 fn start_as(authority: &Authority, name: &str, holder: &str, listen: SocketAddr) -> Member {
     start_on(authority, name, holder, listen, 1500)
 }
@@ -142,7 +142,7 @@ async fn packets_sent_before_there_is_a_connection_arrive() {
     let authority = Authority::new();
     let (a, b) = (start(&authority, "a"), start(&authority, "b"));
     let at_b = device(&b.mesh);
-    // A mesh takes commands in their order: `b` knows `a` before that dials, and `a` has routes for the packet.
+    // A mesh executes commands in order: `b` knows `a` before `a` dials, and `a` has routes for the packet.
     let table = table(&[("a", a.mesh.listen()), ("b", b.mesh.listen())]);
     for member in [&b, &a] {
         member.mesh.route(Routes::new(&table, &member.id));
@@ -346,7 +346,7 @@ struct Wire {
     cut: Arc<AtomicBool>,
     /// Longer datagrams are dropped.
     carries: Arc<AtomicUsize>,
-    /// The datagrams from `near` that are not QUIC's.
+    /// The non-QUIC datagrams from `near`.
     sealed: Arc<Mutex<Vec<Vec<u8>>>>,
     /// Datagrams to send to either end as if they came from the other.
     forged: std::sync::mpsc::Sender<(bool, Vec<u8>)>,
@@ -468,7 +468,7 @@ async fn a_path_that_carries_less_is_noticed_by_asking() {
     assert!(!a.mesh.ask(NodeId::new("c")).await, "nobody of that name");
 }
 
-/// Two nodes with devices and a path between them. Sends a packet from a to b until one has gone without QUIC.
+/// Two nodes with devices and a path between them. Sends packets from a to b until one is sealed outside of QUIC.
 async fn sealed_pair(authority: &Authority) -> ([Member; 2], Wire, [OwnedFd; 2]) {
     let (mut a, b) = (start(authority, "a"), start(authority, "b"));
     let wire = Wire::new(b.mesh.listen());
@@ -481,7 +481,7 @@ async fn sealed_pair(authority: &Authority) -> ([Member; 2], Wire, [OwnedFd; 2])
     ([a, b], wire, devices)
 }
 
-/// Sends packets until one has gone without QUIC and has arrived; returns its datagram.
+/// Sends packets until one that is sealed outside of QUIC arrives; returns its datagram.
 async fn seal_one(wire: &Wire, devices: &[OwnedFd; 2]) -> Vec<u8> {
     let known = wire.sealed.lock().unwrap().len();
     let sent = packet([10, 50, 0, 10], [10, 50, 0, 11], b"again and again");
@@ -521,7 +521,7 @@ async fn a_forgotten_key_is_followed_by_another_and_nothing_is_lost() {
     let authority = Authority::new();
     let ([_a, _b], wire, devices) = sealed_pair(&authority).await;
     let before = seal_one(&wire, &devices).await;
-    // Says that the key is not known. It makes no difference whether b sends this or an attacker.
+    // An "unknown key" message. It makes no difference whether b or an attacker sends it.
     let unknown = [&[2], &before[1..5]].concat();
     wire.forged.send((false, unknown)).unwrap();
     eventually("another key is used", async || seal_one(&wire, &devices).await[1..5] != before[1..5]).await;

@@ -1,4 +1,4 @@
-//! The Linux half against the real kernel: namespaces, links, filters and whole networks. Needs root.
+//! Tests against the real kernel: namespaces, links, packet filters and complete networks. Requires root.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,7 +28,7 @@ use rswarm_netoverlay::{
 };
 use socket2::{Domain, Protocol, Socket, Type};
 
-/// A directory for pins, removed with all pins in it.
+/// A directory for namespace bind mounts, which are removed along with it.
 struct Pins {
     dir: tempfile::TempDir,
 }
@@ -150,7 +150,7 @@ async fn a_name_held_by_a_dying_namespace_is_waited_for() {
         here.create_veth("vsame", 1400, "eth0", &netns)
             .await
             .unwrap_or_else(|error| panic!("round {round}: {error}"));
-        // The namespace dies with its last handle; the kernel removes its links some time later.
+        // The namespace is destroyed with its last handle; the kernel removes its links asynchronously.
         Netns::remove(&path).unwrap();
     }
     let there = Links::open(&pins.netns("other")).unwrap();
@@ -194,7 +194,7 @@ impl Pins {
     }
 }
 
-/// Accepts only futures that can run on a runtime of many threads.
+/// Asserts at compile time that a future can run on a multithreaded runtime.
 fn spawnable<F: Future + Send>(future: F) -> F {
     future
 }
@@ -217,7 +217,7 @@ fn services(vips: &[Vip]) -> Backends {
     Backends { vips: vips.to_vec(), ..Backends::default() }
 }
 
-/// Answers each connection with its name and the address it saw, until dropped.
+/// A server that responds to each connection with its name and the client's address, until dropped.
 struct Server {
     socket: Socket,
     thread: Option<thread::JoinHandle<()>>,
@@ -256,7 +256,7 @@ fn call(netns: &Netns, to: Ipv4Addr) -> io::Result<String> {
         .unwrap()
 }
 
-/// Sends an echo request as an unprivileged program would, and waits for the answer.
+/// Sends an ICMP echo request as an unprivileged process would, and waits for the reply.
 fn ping(netns: &Netns, to: Ipv4Addr) -> io::Result<()> {
     netns
         .run(|| {
@@ -376,8 +376,8 @@ async fn a_virtual_ip_spreads_and_keeps_the_clients_address() {
         assert_eq!(answers.len(), 1, "{answers:?}");
         answers.into_iter().next().unwrap()[..1].to_owned()
     };
-    // The client stays with its task while others come and go, leaves when its task leaves, and returns with
-    // it.
+    // The client sticks to its task while others come and go, moves when its task leaves, and moves back when the
+    // task returns.
     let first = stick(&[3, 4]);
     let (own, other) = if first == "b" { (3, 4) } else { (4, 3) };
     assert_eq!(stick(&[own]), first);
@@ -434,8 +434,7 @@ async fn connections_to_a_removed_backend_are_forgotten() {
     let tracked = || Conntrack::open(network.netns()).unwrap().list().unwrap();
     assert_eq!(tracked().iter().filter(|found| found.dnat).count(), 2, "{:?}", tracked());
 
-    // A draining task keeps all connections while packets may be in flight; after that it keeps those of TCP,
-    // not of UDP.
+    // A draining task keeps all connections while packets may be in flight, and after that only TCP connections.
     let mut draining = vip(100, &[4]);
     draining.draining = BTreeSet::from([v4(3)]);
     assert_eq!(network.render(&services(&[draining.clone()])).unwrap().forgotten, 0);
@@ -525,7 +524,7 @@ async fn a_connection_answered_during_the_scan_is_kept() {
     server.send_to(b"and again", from).unwrap();
     assert_eq!(asking.recv_from(&mut [0; 16]).unwrap().1.ip(), v4(100));
 
-    // The other connection is not answered.
+    // The other connection gets no reply.
     let other = client.netns().run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
     other.send_to(b"?", (v4(100), PORT)).unwrap();
     server.recv_from(&mut [0; 8]).unwrap();
@@ -561,8 +560,8 @@ async fn a_connection_in_the_making_goes_to_another_task_when_its_own_leaves() {
     });
 }
 
-/// The rules of a network in which web has .2, db .3, other .4, each with a virtual IP; `db` is the access to
-/// db.
+/// The policy of a network in which `web` has .2, `db` .3 and `other` .4, each with a virtual IP. The parameter `db`
+/// is the access rule of that service.
 fn policy(isolated: bool, db: Access) -> Policy {
     let id = NetworkId::new(1).unwrap();
     let network = table::Network { isolated, ..table::Network::new(id, v4(0), 24) };
@@ -588,7 +587,7 @@ fn is_refused(netns: &Netns, to: Ipv4Addr) -> bool {
     refused && start.elapsed() < Duration::from_millis(500)
 }
 
-/// The length of the answer to a datagram.
+/// The length of the response to a datagram.
 fn datagram(netns: &Netns, to: Ipv4Addr) -> io::Result<usize> {
     netns
         .run(|| {
@@ -642,7 +641,7 @@ async fn a_policy_is_enforced_and_answers_pass() {
     let (client, target) = ("203.0.113.9:4000".parse().unwrap(), SocketAddrV4::new(v4(3), PORT));
     network.connect_from(client, target).await.unwrap();
 
-    // By another protocol only, then by all.
+    // Allowed for another protocol only, and then for all protocols.
     render(policy(false, only("web", Some((Udp, PORT)))));
     assert_eq!(datagram(&web, v4(101)).unwrap(), 5);
     assert!(is_refused(&web, v4(3)) && datagram(&other, v4(3)).is_err());
@@ -696,13 +695,13 @@ async fn a_policy_takes_effect_on_connections_that_are_open() {
         })
     };
     let mut open = [connect(v4(3)), connect(v4(101)), connect(v4(3))];
-    // Connections that are still allowed go on.
+    // Connections that are still allowed stay open.
     render(only("web", Some((table::Protocol::Tcp, PORT))));
     for (near, far) in &mut open {
         says(near, far).unwrap();
         says(far, near).unwrap();
     }
-    // Connections that are no longer allowed end with the next packet of either side.
+    // Connections that are no longer allowed are closed at the next packet from either side.
     let rendered = render(only("other", None));
     assert!(rendered.forgotten >= 3, "{rendered:?}");
     let [(direct, _), (virtual_ip, _), (_, server)] = &mut open;
@@ -741,7 +740,7 @@ async fn a_hundred_services_are_rendered_quickly() {
 struct Pump {
     stop: Option<io::PipeWriter>,
     thread: Option<thread::JoinHandle<()>>,
-    /// The most packets of the wire's size that came joined into one.
+    /// The largest number of MTU-sized segments seen in one GSO packet.
     joined_max: Arc<AtomicUsize>,
 }
 
@@ -799,7 +798,7 @@ async fn two_nodes_carry_tcp_between_their_containers() {
     }
     assert_eq!(call(a.netns(), v4(100)).unwrap(), "b saw 10.50.0.2");
 
-    // Bulk, so that segments are merged and left unsummed.
+    // A bulk transfer, so that segments are coalesced and have partial checksums.
     let listener = b.netns().run(|| TcpListener::bind(("0.0.0.0", PORT + 1))).unwrap().unwrap();
     let sender = thread::spawn({
         let netns = a.netns().clone();
@@ -815,8 +814,8 @@ async fn two_nodes_carry_tcp_between_their_containers() {
     assert_eq!(bytes.len(), 8 << 20);
     assert!(bytes.iter().all(|byte| *byte == 7));
     sender.join().unwrap();
-    // One datagram of the kernel's largest size, cut on its way, carries 45 packets of 1400 bytes and their
-    // seals. A larger packet would leave in one piece and a rest.
+    // One maximum-size UDP GSO send carries 45 packets of 1400 bytes with their encryption overhead. A larger packet
+    // would need a second call for the remainder.
     let joined = pump.joined_max.load(Ordering::Relaxed);
     assert!((2..=45).contains(&joined), "{joined}");
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::disk::Gauge;
 
-/// The access to the files of a log.
+/// The storage backend for the files of a log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Media {
     /// The measurements of the disk.

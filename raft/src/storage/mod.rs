@@ -103,7 +103,7 @@ fn lock(dir: &Path) -> Result<File, OpenError> {
     }
 }
 
-/// Runs a blocking disk operation on another thread; in a simulation, which has only one, at once.
+/// Runs a blocking disk operation on another thread, or inline in a simulation, which is single-threaded.
 pub(crate) async fn off_thread<T: Send + 'static>(
     act: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
@@ -117,7 +117,7 @@ pub(crate) fn simulated() -> bool {
     cfg!(feature = "sim") && Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread
 }
 
-/// Whether `dir` holds a log that [`crate::Log::open`] would continue.
+/// Whether `dir` holds an existing log for [`crate::Log::open`].
 ///
 /// # Errors
 /// If the directory exists and cannot be read.

@@ -119,7 +119,7 @@ impl FileKey {
         body.extend_from_slice(tag.as_ref());
     }
 
-    /// Opens `body` in place; `None` if it is not what was sealed under this number.
+    /// Decrypts `body` in place; `None` if it fails authentication for this record number.
     pub(crate) fn open<'a>(&self, number: u64, aad: &[u8], body: &'a mut [u8]) -> Option<&'a mut [u8]> {
         self.0.open_in_place(nonce(number), Aad::from(aad), body).ok()
     }

@@ -1,8 +1,8 @@
-//! Snapshot files: sealed in chunks, written under a temporary name and renamed when complete, never whole in
-//! memory.
+//! Snapshot files. They are encrypted in chunks, written under a temporary name and renamed when complete, and never
+//! held in memory as a whole.
 //!
-//! A file consists of a header, a sealed description of what it covers, and chunks. The seal of a chunk also
-//! covers whether it is the last, so a truncated file cannot be opened.
+//! A file consists of a header, encrypted snapshot metadata, and chunks. Each chunk's authentication tag also covers
+//! whether it is the last one, so a truncated file is detected.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -191,7 +191,7 @@ fn file_key(dir: &Dir, salt: &[u8; SALT_BYTES]) -> FileKey {
     dir.key.derive(salt, &purpose)
 }
 
-/// Additional data covered by the seal of a chunk.
+/// The additional authenticated data (AAD) of a chunk.
 fn aad(last: bool) -> [u8; 1] {
     [last.into()]
 }
@@ -281,7 +281,7 @@ impl Writer {
         let mut chunk = std::mem::take(&mut self.chunk);
         self.key.seal(self.chunks, &aad(last), &mut chunk, 0);
         self.chunks += 1;
-        // The top bit of the length marks the last chunk for the reader; the seal proves it.
+        // The top bit of the length marks the last chunk; the AAD authenticates that.
         let len = chunk.len() as u32 | if last { 1 << 31 } else { 0 };
         self.out().write_all(&len.to_le_bytes())?;
         self.out().write_all(&chunk)?;
@@ -327,7 +327,7 @@ fn unreadable(path: &Path, error: io::Error) -> OpenError {
     }
 }
 
-/// Reads the plain bytes of a snapshot. It ends only after a chunk whose seal proves that it is the last.
+/// Reads the plaintext of a snapshot. It reports EOF only after a chunk that is authenticated as the last one.
 pub(crate) struct Reader {
     file: BufReader<File>,
     path: PathBuf,

@@ -1,4 +1,4 @@
-//! Whole managers in one process, with real logs on real files and a network in memory.
+//! Complete managers in one process, with real log files and an in-memory network.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -90,7 +90,7 @@ impl Cluster {
         }
     }
 
-    /// Ends a manager without a shutdown.
+    /// Kills a manager without a graceful shutdown.
     fn kill(&mut self, id: u64) {
         self.network.unplug(RaftId(id));
         self.managers.remove(&id).unwrap();
@@ -365,7 +365,7 @@ async fn a_follower_that_was_cut_off_is_caught_up_by_a_snapshot() {
     let term = cluster.log(leader).status().term;
     cluster.network.heal();
     assert_eq!(cluster.agreed().await.len(), 301);
-    // The follower asked before it raised the term, so the leader was not disturbed.
+    // The follower used pre-vote before raising its term, so the leader was not disrupted.
     assert_eq!(cluster.log(leader).status().term, term);
 }
 
@@ -500,7 +500,7 @@ async fn members_come_and_go() {
     cluster.log(leader).wait(PATIENCE, |status| status.member(RaftId(4)).is_none()).await.unwrap();
     cluster.kill(4);
 
-    // The leader is removed: it hands over first, and learns of its removal.
+    // The leader is removed: it transfers leadership first, and then learns of its removal.
     cluster.log(leader).remove(RaftId(leader)).await.unwrap();
     let gone = |status: &Status| status.member(RaftId(leader)).is_none();
     cluster.log(follower).wait(PATIENCE, gone).await.unwrap();
@@ -508,7 +508,7 @@ async fn members_come_and_go() {
     cluster.kill(leader);
     cluster.agreed().await;
 
-    // With one of the two other voters silent, the responding one cannot be removed …
+    // While one of the two other voters is unresponsive, the responsive one cannot be removed …
     let now = cluster.leader().await;
     let other = cluster.ids().into_iter().find(|id| *id != now).unwrap();
     cluster.open(5).await;
@@ -516,7 +516,7 @@ async fn members_come_and_go() {
     cluster.network.unplug(RaftId(other));
     let refused = cluster.log(now).remove(RaftId(5)).await;
     assert_eq!(refused, Err(ChangeError::WouldLoseQuorum));
-    // … but the silent one can.
+    // … but the unresponsive one can.
     cluster.log(now).remove(RaftId(other)).await.unwrap();
     cluster.kill(other);
     cluster.agreed().await;

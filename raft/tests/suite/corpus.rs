@@ -1,5 +1,5 @@
-//! A manager's files, damaged in many ways: the log opens with the content from before the damage, or is
-//! refused. There is no panic, and no content that was never written.
+//! Corrupts a manager's files in many ways. The log must either open with its original content or be rejected. It
+//! must never panic, or return content that was never written.
 //!
 //! `tests/corpus/VERSION` contains the files of a manager of that version: its log with votes and a
 //! membership, a snapshot, and its key. `ADD_FORMS=1 cargo test -p rswarm-raft --test suite corpus` adds those of
@@ -18,7 +18,7 @@ use rswarm_raft::{ClusterTag, Config, Entry, Frozen, Log, Member, OpenError, Raf
 /// Number of commands in the log, the first of which are covered by the snapshot.
 const COMMANDS: u64 = 60;
 const IN_SNAPSHOT: u64 = 25;
-/// Number of random damages applied to each file.
+/// Number of random corruptions applied to each file.
 const DAMAGES: u64 = 60;
 
 fn corpus() -> PathBuf {
@@ -115,7 +115,7 @@ async fn write_corpus(to: &Path) {
     }
 }
 
-/// Applies one damage, whose kind and position are derived from `seed`.
+/// Applies one corruption, whose kind and position are derived from `seed`.
 fn damage(bytes: &mut Vec<u8>, seed: u64) {
     let draw = |salt: u64| {
         let mut x = (seed ^ salt.rotate_left(40)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -178,7 +178,7 @@ async fn read_or_refused(corpus: &Path) {
                 }
             };
             opened += 1;
-            // The manager is the only member, so its whole log counts.
+            // The manager is the only member, so its whole log gets committed.
             let deadline = Instant::now() + PATIENCE;
             let led = log.wait(PATIENCE, |status| status.is_leader() || status.failed.is_some()).await;
             let status = led.expect("it leads or says why not");

@@ -1,4 +1,4 @@
-//! A log of large entries takes room in proportion to its settings, however many entries there were.
+//! The size of a log with large entries is bounded by its settings, however many entries were written.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ fn size(dir: &Path) -> u64 {
     files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum()
 }
 
-/// The log of a single manager, after so many entries.
+/// The log of a single manager, after this many entries.
 async fn log_of(config: Config, entries: usize) -> (Network, Log) {
     let network = Network::new();
     let log = Log::open(config, Nothing, network.transport(RaftId(1))).await.expect("an empty log");

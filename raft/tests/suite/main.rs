@@ -1,6 +1,6 @@
-//! The log as its users see it: whole managers with real files and a network in memory.
+//! Integration tests of the public API, using complete managers with real files and an in-memory network.
 //!
-//! One program, because each program that opens a log compiles most of openraft again.
+//! They share one test binary, because each binary that opens a log recompiles most of openraft.
 
 mod cluster;
 mod corpus;

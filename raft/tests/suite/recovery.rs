@@ -1,4 +1,4 @@
-//! Managers that have lost their quorum, their disk, or their place in the cluster.
+//! Recovery of managers that have lost their quorum, their disk, or their cluster membership.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -124,7 +124,7 @@ async fn a_survivor_goes_on_alone_and_the_old_managers_are_no_second_truth() {
     propose(&survivor, "later").await;
     assert!(!survivor.journal.has("stale"));
 
-    // A machine that knows of the new incarnation does not open the old log, and joins under a new id.
+    // A machine that knows of the new epoch does not open the old log, and joins under a new ID.
     let known = Config { incarnation: second, ..site.config(2) };
     let again = site.open_with(known.clone()).await.map(drop);
     assert!(matches!(again, Err(OpenError::Outdated { found: ClusterEpoch::FIRST, .. })), "{again:?}");
@@ -157,7 +157,7 @@ async fn an_incarnation_outlives_restarts_and_compaction() {
         assert!(survivor.journal.has("before"));
         site.close(survivor).await;
     }
-    // A second recovery begins a third incarnation.
+    // A second recovery starts a third epoch.
     assert_eq!(site.force(2).await.number(), 3);
 }
 
@@ -198,7 +198,7 @@ async fn a_leader_lost_in_the_midst_of_a_change_leaves_none_half_done() {
         for manager in &managers {
             until(manager, "all know of the change", all).await;
         }
-        // The lost manager can also be removed, as soon as the others answer in time.
+        // The lost manager can also be removed, as soon as the others respond in time.
         let deadline = Instant::now() + PATIENCE;
         while let Err(error) = managers[0].log.remove(RaftId(1)).await {
             assert!(

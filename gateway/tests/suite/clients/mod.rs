@@ -1,4 +1,4 @@
-//! A gateway and the clients that people use: curl, h2load, and those of gRPC.
+//! Tests the gateway with common clients: curl, h2load and gRPC-style clients.
 
 mod place;
 mod programs;

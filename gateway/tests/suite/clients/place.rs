@@ -1,4 +1,4 @@
-//! A gateway for the host `a.test`, and tasks that read what they get.
+//! Test fixture: a gateway for the host `a.test`, and tasks that consume request bodies.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response, Version};
@@ -21,11 +21,11 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 
-/// The time in which everything here happens.
+/// The timeout for each operation in these tests.
 const SOON: Duration = Duration::from_secs(60);
 
 pub struct Place {
-    /// The ports without and with TLS.
+    /// The plain HTTP and HTTPS addresses.
     pub plain: SocketAddr,
     pub tls: SocketAddr,
     /// The gateway's certificate, which clients trust.
@@ -40,7 +40,7 @@ impl Drop for Place {
     }
 }
 
-/// Waits for something that happens soon.
+/// Awaits a future, and panics if it times out.
 pub async fn soon<T>(what: impl Future<Output = T>) -> T {
     timeout(SOON, what).await.expect("in time")
 }
@@ -52,7 +52,7 @@ async fn listen() -> (TcpListener, SocketAddr) {
 }
 
 impl Place {
-    /// Tasks with HTTP/1.1 answer at `/`, and those with HTTP/2 without TLS at `/rpc`.
+    /// Starts the gateway, with HTTP/1.1 tasks at `/` and h2c tasks at `/rpc`.
     pub async fn new(timeouts: ClientTimeouts) -> Self {
         let (one, one_at) = listen().await;
         let (two, two_at) = listen().await;
@@ -80,7 +80,7 @@ impl Place {
         Self { plain, tls, certificate, roots, closing }
     }
 
-    /// A connection with TLS for HTTP/2.
+    /// Opens a TLS connection for HTTP/2.
     pub async fn connect(&self) -> TlsStream<TcpStream> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config =
@@ -110,7 +110,7 @@ async fn run(listener: TcpListener, protocol: Protocol) {
     }
 }
 
-/// Reads a request to its end, and says how long its body was. With HTTP/2, a status as that of gRPC follows.
+/// Reads the whole request body and responds with its length. With HTTP/2, a gRPC-style status trailer follows.
 async fn answer(
     request: Request<Incoming>,
 ) -> Result<Response<impl Body<Data = Bytes, Error = Infallible>>, Infallible> {

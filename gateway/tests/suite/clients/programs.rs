@@ -5,7 +5,7 @@ use rswarm_gateway::ClientTimeouts;
 use std::time::Duration;
 use tokio::process::Command;
 
-/// The output of a program, which must succeed; `None` if it is not installed.
+/// Runs a command, which must succeed, and returns its output; `None` if it is not installed.
 async fn output(program: &str, words: &[&str]) -> Option<String> {
     let ran = soon(Command::new(program).args(words).kill_on_drop(true).output()).await;
     let Ok(output) = ran else {

@@ -1,4 +1,4 @@
-//! Answers with trailers, as those of gRPC.
+//! Responses with trailers, as used by gRPC.
 
 use super::place::{Place, soon};
 use bytes::Bytes;

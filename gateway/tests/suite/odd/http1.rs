@@ -1,4 +1,4 @@
-//! HTTP/1.1: requests that two servers could understand in two ways, heads without end, and answers that are cut short.
+//! HTTP/1.1: request smuggling, unbounded headers and truncated responses.
 
 use super::place::{Place, exchange};
 use rswarm_routes::GatewaySettings;
@@ -34,7 +34,7 @@ async fn heads_without_end_reach_no_task() {
     let many = format!("{begin}{}\r\n", "x: 1\r\n".repeat(200));
     let answer = exchange(place.connect().await, many.as_bytes()).await;
     assert!(answer.starts_with("HTTP/1.1 431 "), "{answer}");
-    // The gateway does not read the rest, so its answer may be lost.
+    // The gateway does not read the rest of the request, so its response may be lost.
     let long = format!("{begin}x: {}", "1".repeat(10 << 20));
     let answer = exchange(place.connect().await, long.as_bytes()).await;
     assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 431 "), "{answer}");
@@ -60,7 +60,7 @@ async fn an_answer_that_is_cut_short_does_not_look_whole() {
         let request = format!("GET {path} HTTP/1.1\r\nhost: a.test\r\nconnection: close\r\n\r\n");
         exchange(place.connect().await, request.as_bytes()).await
     };
-    // A body without a length ends with its connection, and is sent in chunks, of which the last is empty.
+    // A close-delimited body is forwarded with chunked encoding, and ends with an empty chunk.
     let whole = ask("/open").await;
     assert!(whole.contains("all of it") && whole.ends_with("0\r\n\r\n"), "{whole}");
     let cut = ask("/cut").await;

@@ -1,4 +1,4 @@
-//! HTTP/2, frame by frame: floods, and web sockets.
+//! HTTP/2 at the frame level: floods and WebSockets.
 
 use super::place::{Place, exchange, soon};
 use rswarm_routes::GatewaySettings;
@@ -13,7 +13,7 @@ const GOAWAY: u8 = 7;
 const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
-/// The reason of a server for leaving a client that makes too much work.
+/// The error code with which a server disconnects a client that generates excessive load.
 const ENHANCE_YOUR_CALM: u32 = 11;
 
 struct Frame {
@@ -36,7 +36,7 @@ async fn next(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Frame> {
     Ok(Frame { kind, stream: u32::from_be_bytes(stream_id), payload })
 }
 
-/// Fields of a head, each written out.
+/// Encodes headers as HPACK literals.
 fn fields(fields: &[(&str, &str)]) -> Vec<u8> {
     let text = |text: &str| [&[u8::try_from(text.len()).expect("it is short")][..], text.as_bytes()].concat();
     fields.iter().flat_map(|(name, value)| [vec![0], text(name), text(value)].concat()).collect()
@@ -50,7 +50,7 @@ fn begin() -> Vec<u8> {
     [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(SETTINGS, 0, 0, &[])].concat()
 }
 
-/// Sends what `make` returns for 0, 1, 2 and so on, until the gateway leaves, and returns its reason.
+/// Sends `make(0)`, `make(1)` and so on until the gateway disconnects, and returns its GOAWAY error code.
 async fn flood(place: &Place, make: impl Fn(u32) -> Vec<u8>) -> Option<u32> {
     let (mut read, mut write) = tokio::io::split(place.connect_tls("a.test", "h2", b"").await);
     let sent = async {
@@ -84,7 +84,7 @@ async fn flood(place: &Place, make: impl Fn(u32) -> Vec<u8>) -> Option<u32> {
 #[tokio::test]
 async fn a_client_that_floods_the_gateway_is_left_and_others_are_served() {
     let place = Place::new(GatewaySettings::default()).await;
-    // Many requests in one piece, each of which is taken back at once.
+    // Rapid Reset: many requests in one write, each canceled immediately.
     let resets = |number: u32| {
         let pair = |at: u32| {
             let stream = 2 * (100 * number + at) + 1;
@@ -94,7 +94,7 @@ async fn a_client_that_floods_the_gateway_is_left_and_others_are_served() {
         (0..100).flat_map(pair).collect()
     };
     assert_eq!(flood(&place, resets).await, Some(ENHANCE_YOUR_CALM));
-    // A head without end.
+    // A CONTINUATION flood.
     let more = fields(&[("x", "1"); 1_000]);
     let head = |number: u32| match number {
         0 => frame(HEADERS, END_STREAM, 1, &request()),
@@ -128,7 +128,7 @@ async fn a_web_socket_is_a_stream_of_a_connection() {
         }
     };
     let answer = soon(answer).await;
-    // The first field is `:status: 200`.
+    // The first header is `:status: 200`.
     assert_eq!((answer.kind, answer.payload.first()), (HEADERS, Some(&0x88)));
     let head = place.heads.get().concat();
     for line in

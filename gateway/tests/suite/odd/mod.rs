@@ -1,4 +1,4 @@
-//! Odd and hostile clients, and proxies between clients and gateway. All is on the loopback device.
+//! Malformed and hostile clients, and proxies in front of the gateway. Everything runs on the loopback interface.
 
 mod http1;
 mod http2;

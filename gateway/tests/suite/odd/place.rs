@@ -1,4 +1,4 @@
-//! A gateway with one service, whose task behaves as the path asks.
+//! Test fixture: a gateway with one service, whose task's behavior depends on the request path.
 
 use rswarm_gateway::table::{Certificate, Service, Table, Task};
 use rswarm_gateway::{ClientTimeouts, Connector, Gateway};
@@ -15,22 +15,22 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 
-/// The time in which everything here happens.
+/// The timeout for each operation in these tests.
 const SOON: Duration = Duration::from_secs(20);
 
-/// A gateway for the hosts `a.test`, `b.test`, which has the same certificate, and `c.test`, which has another.
+/// A gateway for the hosts `a.test` and `b.test`, which share a certificate, and `c.test`, which has its own.
 pub struct Place {
     plain: SocketAddr,
     tls: SocketAddr,
     roots: RootCertStore,
-    /// The heads of requests that the task has got.
+    /// The headers of the requests that the task has received.
     pub heads: Shared<Vec<String>>,
     /// The lines of the access log.
     pub log: Shared<Vec<u8>>,
     closing: CancellationToken,
 }
 
-/// Something that the tests and a task share.
+/// A value shared between a test and a task.
 #[derive(Clone, Default)]
 pub struct Shared<T>(Arc<Mutex<T>>);
 
@@ -61,7 +61,7 @@ impl Drop for Place {
     }
 }
 
-/// Waits for something that happens soon.
+/// Awaits a future, and panics if it times out.
 pub async fn soon<T>(what: impl Future<Output = T>) -> T {
     tokio::time::timeout(SOON, what).await.expect("in time")
 }
@@ -106,7 +106,7 @@ impl Place {
         soon(TcpStream::connect(self.plain)).await.expect("the gateway listens")
     }
 
-    /// A connection with TLS, whose first bytes before that are `before`.
+    /// Opens a TLS connection, sending `before` ahead of the handshake.
     pub async fn connect_tls(
         &self,
         name: &'static str,
@@ -133,10 +133,10 @@ fn certificate(hosts: &[&str]) -> (Certificate, CertificateDer<'static>) {
     (Certificate { name: "test".into(), pem }, made.cert.der().clone())
 }
 
-/// Sends bytes, and returns everything that comes until the end of the connection, even if that is a reset.
+/// Sends bytes, and returns everything received until the connection is closed or reset.
 pub async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, bytes: &[u8]) -> String {
     let mut answer = Vec::new();
-    // The gateway may have ended the connection already, and the answer is still there.
+    // The gateway may have closed the connection already, but its response is still readable.
     let _ = soon(stream.write_all(bytes)).await;
     let _ = soon(stream.read_to_end(&mut answer)).await;
     String::from_utf8_lossy(&answer).into_owned()
@@ -148,7 +148,7 @@ async fn run(listener: TcpListener, heads: Shared<Vec<String>>) {
     }
 }
 
-/// Answers requests, each as its path asks.
+/// Serves requests. The path selects the response.
 async fn answer(mut stream: TcpStream, heads: Shared<Vec<String>>) {
     while let Some(head) = head(&mut stream).await {
         heads.change(|heads| heads.push(head.clone()));

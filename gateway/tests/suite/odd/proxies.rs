@@ -1,4 +1,4 @@
-//! Trusted proxies in front of the gateway, and the access log that names their clients.
+//! Trusted proxies in front of the gateway, and their clients' addresses in the access log.
 
 use super::place::{Place, exchange, soon};
 use rswarm_routes::GatewaySettings;

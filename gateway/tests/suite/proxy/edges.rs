@@ -1,4 +1,4 @@
-//! Messages at the edges of HTTP/1.1, and clients that are slow or give up.
+//! HTTP/1.1 edge cases, and clients that are slow or disconnect.
 
 use super::{Proxy, head, rest, soon};
 use rswarm_gateway::ClientTimeouts;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpSocket;
 
-/// The response that a client gets for this one of a task, and how often the task was asked.
+/// Returns what the client receives when a task sends `response`, and how many requests the task received.
 async fn relayed(response: String) -> (String, usize) {
     let count = Arc::new(AtomicUsize::new(0));
     let counted = count.clone();
@@ -125,7 +125,7 @@ async fn a_slow_download_is_not_taken_for_a_stalled_one() {
         .await
         .expect("it is open");
     head(&mut stream).await;
-    // At this rate, a third of a full send buffer takes longer than the timeout.
+    // At this rate, draining a third of a full send buffer takes longer than the timeout.
     for _ in 0..40 {
         stream.read_exact(&mut [0; 32 << 10]).await.expect("more of the body");
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -142,7 +142,7 @@ async fn a_request_waits_for_the_only_task_while_its_listen_queue_is_full() {
     let queued = tokio::net::TcpStream::connect(address).await.expect("the queue holds one connection");
     let proxy = Proxy::for_port(address.port(), &[], ClientTimeouts::default()).await;
     tokio::spawn(async move {
-        // Longer than the gateway looks for a task that is unreachable.
+        // Longer than the gateway's retry period for an unreachable task.
         tokio::time::sleep(Duration::from_millis(6_500)).await;
         drop(queued);
         while let Ok((mut stream, _)) = listener.accept().await {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-/// A gateway on one port without TLS, with one route for all hosts. It ends with the test's runtime.
+/// A plain HTTP gateway on one port, with one route for all hosts. It stops with the test's runtime.
 struct Proxy {
     gateway: Arc<Gateway>,
     address: SocketAddr,
@@ -62,7 +62,7 @@ impl Proxy {
         Self { gateway, address }
     }
 
-    /// A gateway whose task sends the head of each request back.
+    /// A gateway whose task echoes the headers of each request.
     async fn echoing(options: &[&str]) -> Self {
         Self::start(options, ClientTimeouts::default(), async |mut stream| {
             let head = head(&mut stream).await;
@@ -97,7 +97,7 @@ impl Proxy {
     }
 }
 
-/// The next head on a connection, or what there is of it.
+/// Reads the next header block from a connection, or as much of it as arrives.
 async fn head(stream: &mut TcpStream) -> String {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n")
@@ -108,7 +108,7 @@ async fn head(stream: &mut TcpStream) -> String {
     String::from_utf8_lossy(&head).into_owned()
 }
 
-/// Everything until the connection ends.
+/// Reads until the connection closes.
 async fn rest(mut stream: TcpStream) -> String {
     let mut bytes = Vec::new();
     let _ = soon(stream.read_to_end(&mut bytes)).await;

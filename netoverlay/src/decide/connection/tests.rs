@@ -68,7 +68,7 @@ impl Transport {
         assert!(self.peer.deadline().is_some() || (self.reported_suspect && !self.peer.is_dialer));
     }
 
-    /// Lets time pass from deadline to deadline, with a peer that responds at once or not at all.
+    /// Advances time from deadline to deadline, with a peer that responds immediately or not at all.
     fn run(&mut self, time: Duration, responds: bool) {
         let until = self.now + time;
         while self.now < until {

@@ -28,9 +28,9 @@ pub struct Packet {
     pub input: Interface,
     /// Where it leaves, if it is forwarded.
     pub output: Option<Interface>,
-    /// Its source; `None` stands for any.
+    /// Its source address; `None` means any.
     pub source: Option<IpAddr>,
-    /// Its destination; `None` stands for any.
+    /// Its destination address; `None` means any.
     pub destination: Option<IpAddr>,
     /// Its protocol.
     pub protocol: Protocol,

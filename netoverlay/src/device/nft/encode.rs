@@ -1,5 +1,5 @@
-//! The kernel's form of tables: expressions over registers, and messages of one transaction. The attributes of
-//! expressions are numbered as in the kernel's header `linux/netfilter/nf_tables.h`.
+//! Encodes tables for the kernel, as register-based expressions in the netlink messages of one transaction. Expression
+//! attributes are numbered as in the kernel's header `linux/netfilter/nf_tables.h`.
 
 use std::net::IpAddr;
 
@@ -69,13 +69,13 @@ const FLAG_MAP: u32 = 8;
 const TYPE_VERDICT: u32 = 0xffff_ff00;
 const TYPE_INTEGER: u32 = 4;
 
-/// The name of maps that belong to one rule; the kernel fills in a number.
+/// The name template for anonymous maps; the kernel fills in a number.
 const ANONYMOUS_MAP: &str = "__map%d";
 /// How many elements one message carries, well below the 64 KiB an attribute may have.
 const ELEMENTS_PER_MESSAGE: usize = 128;
 
 const VERDICT_REGISTER: u32 = 0;
-/// The first of sixteen registers of four bytes.
+/// The first of the sixteen 32-bit registers.
 const REGISTER: u32 = 8;
 
 const NETWORK_HEADER: u32 = 1;
@@ -84,7 +84,7 @@ const TRANSPORT_HEADER: u32 = 2;
 /// Builds one transaction.
 pub(super) struct Transaction {
     out: Writer,
-    /// Where the last message before the end begins.
+    /// The offset of the last message before the batch end marker.
     last: usize,
     anonymous: u32,
 }
@@ -96,7 +96,7 @@ impl Transaction {
         Self { out, last: 0, anonymous: 0 }
     }
 
-    /// Closes the transaction; its last change asks to be acknowledged.
+    /// Ends the transaction, and requests an acknowledgment of its last change.
     pub(super) fn end(mut self) -> Writer {
         if self.last > 0 {
             self.out.acknowledge(self.last);
@@ -111,7 +111,7 @@ impl Transaction {
         });
     }
 
-    /// Deletes the table if it is there. (A table is made first, as to delete a missing one is an error.)
+    /// Deletes the table if it exists. It is created first, because deleting a missing table is an error.
     pub(super) fn clear_table(&mut self, family: Family, name: &str) {
         self.new_table(family, name, &[]);
         self.delete_table(family, name);
@@ -132,7 +132,7 @@ impl Transaction {
         }
     }
 
-    /// Replaces the rules of a chain that is there.
+    /// Replaces the rules of an existing chain.
     pub(super) fn replace_rules(&mut self, family: Family, table: &str, chain: &Chain) {
         let label = format!("flush chain {} of table {family} {table}", chain.name);
         self.message(DEL_RULE, 0, family, label, |w| {
@@ -142,7 +142,7 @@ impl Transaction {
         self.new_rules(family, table, chain);
     }
 
-    /// Replaces the elements of a set that is there.
+    /// Replaces the elements of an existing set.
     pub(super) fn replace_elements(&mut self, family: Family, table: &str, set: &Set) {
         let label = format!("flush set {} of table {family} {table}", set.name);
         self.message(DEL_ELEMENTS, 0, family, label, |w| {
@@ -245,7 +245,7 @@ impl Transaction {
         }
     }
 
-    /// Makes the maps from number to address that the rule's targets need, and returns their ids in order.
+    /// Creates the index-to-address maps for the rule's NAT targets, and returns their IDs in order.
     fn anonymous_maps(&mut self, family: Family, table: &str, rule: &Rule) -> Vec<u32> {
         let mut ids = Vec::new();
         for statement in &rule.0 {
@@ -366,7 +366,7 @@ impl Field {
         }
     }
 
-    /// The number of its type; the kernel keeps it for other readers only.
+    /// Its type ID, which the kernel stores only for user-space tools.
     fn type_number(self) -> u32 {
         match self {
             Self::IpSource | Self::IpDestination => 7,
@@ -518,7 +518,7 @@ fn write_dnat(w: &mut Writer, family: Family, target: &Target, maps: &mut impl I
     match target {
         Target::One(address, port) => {
             immediate(w, REGISTER, &address_bytes(*address));
-            // Addresses of IPv6 take four registers.
+            // IPv6 addresses take four registers.
             let port_register = port.map(|port| {
                 immediate(w, REGISTER + 4, &port.to_be_bytes());
                 REGISTER + 4
@@ -561,7 +561,7 @@ fn write_dnat(w: &mut Writer, family: Family, target: &Target, maps: &mut impl I
 }
 
 fn write_reject(w: &mut Writer, family: Family, refusal: Refusal) {
-    // Kinds: 0 ICMP of the family, 1 TCP reset, 2 ICMP of either family with codes of its own.
+    // Reject types: 0 is family-specific ICMP, 1 is a TCP reset, and 2 is ICMPX, which has its own codes.
     let (kind, code) = match (refusal, family) {
         (Refusal::TcpReset, _) => (1, 0),
         (Refusal::PortUnreachable, Family::Ip) => (0, 3),
@@ -577,7 +577,7 @@ fn write_reject(w: &mut Writer, family: Family, refusal: Refusal) {
     });
 }
 
-/// The segment size the route carries, in network byte order, written over the option if that is larger.
+/// Overwrites the TCP MSS option with the route's MSS, in network byte order, if the option is larger.
 fn write_clamp(w: &mut Writer) {
     expression(w, "rt", |w| {
         w.number(1, REGISTER);
@@ -606,8 +606,8 @@ fn expression(w: &mut Writer, name: &str, body: impl FnOnce(&mut Writer)) {
     });
 }
 
-/// Loads fields one behind the other. In a table of both families, a field of one family matches only its
-/// packets.
+/// Loads fields into consecutive registers. In an `inet` table, an IPv4 or IPv6 field matches only packets of that
+/// family.
 fn load_all(w: &mut Writer, family: Family, fields: &[Field]) {
     if family == Family::Inet
         && let Some(number) = fields.iter().find_map(|field| field.address_family())
@@ -687,7 +687,7 @@ fn padded(len: usize) -> usize {
     len.next_multiple_of(4)
 }
 
-/// The parts of a joined key begin at registers; a single key has its own length.
+/// The length of a key. Parts of a concatenated key are padded to whole registers; a single field is not.
 fn key_len(fields: &[Field]) -> usize {
     match fields {
         [field] => field.len(),

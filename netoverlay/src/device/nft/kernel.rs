@@ -1,4 +1,4 @@
-//! Transactions with the kernel, and the few requests that read back.
+//! Sends nftables transactions to the kernel, and queries its state.
 
 use super::{
     Chain, Family, Ruleset, Set, Table,
@@ -22,14 +22,14 @@ pub struct FilterSize {
     pub chains: usize,
     /// Rules.
     pub rules: usize,
-    /// Sets and maps, those without a name too.
+    /// Sets and maps, including anonymous ones.
     pub sets: usize,
-    /// Elements of all of them.
+    /// Elements of all sets and maps.
     pub elements: usize,
 }
 
-/// The packet filter of one namespace. Each change is one transaction: it happens as a whole or not at all,
-/// and no packet sees it half done. Calls block for as long as the kernel works, some milliseconds at most.
+/// The packet filter of one namespace. Each change is an atomic transaction, so no packet sees a partial update.
+/// Calls block until the kernel has responded, which takes a few milliseconds at most.
 #[derive(Debug)]
 pub struct Nft {
     pub(super) socket: Socket,
@@ -41,7 +41,7 @@ impl Nft {
         Ok(Self { socket: Socket::open(netns)? })
     }
 
-    /// Replaces each table of the ruleset, whatever there was; other tables are left alone.
+    /// Creates or replaces each table of the ruleset; other tables are left alone.
     pub fn replace(&self, ruleset: &Ruleset) -> Result<()> {
         let mut transaction = Transaction::begin();
         for table in &ruleset.tables {
@@ -50,8 +50,8 @@ impl Nft {
         if ruleset.tables.is_empty() { Ok(()) } else { self.socket.transact(&transaction.end()) }
     }
 
-    /// As [`Nft::replace`] for one table, but leaves it alone if the last replacement was identical. The flag
-    /// tells whether anything was sent. Later changes by other programs are not noticed.
+    /// Like [`Nft::replace`] for one table, but does nothing if the last replacement was identical. Returns whether
+    /// anything was sent. Later changes by other programs are not detected.
     pub fn ensure(&self, table: &Table) -> Result<bool> {
         if self.userdata(table.family, &table.name)?.is_some_and(|found| found == fingerprint(table)) {
             return Ok(false);
@@ -62,21 +62,21 @@ impl Nft {
         Ok(true)
     }
 
-    /// Replaces the rules of one chain, which must be there.
+    /// Replaces the rules of an existing chain.
     pub fn replace_rules(&self, family: Family, table: &str, chain: &Chain) -> Result<()> {
         let mut transaction = Transaction::begin();
         transaction.replace_rules(family, table, chain);
         self.socket.transact(&transaction.end())
     }
 
-    /// Replaces the elements of one set or map, which must be there.
+    /// Replaces the elements of an existing set or map.
     pub fn replace_elements(&self, family: Family, table: &str, set: &Set) -> Result<()> {
         let mut transaction = Transaction::begin();
         transaction.replace_elements(family, table, set);
         self.socket.transact(&transaction.end())
     }
 
-    /// Deletes a table, if it is there.
+    /// Deletes a table, if it exists.
     pub fn remove(&self, family: Family, table: &str) -> Result<()> {
         let mut transaction = Transaction::begin();
         transaction.clear_table(family, table);
@@ -150,7 +150,7 @@ pub(super) fn request(kind: u16, family: Family, label: &str) -> Writer {
     request
 }
 
-/// Sixteen bytes kept with the table that change when its text does (128-bit FNV-1a).
+/// A hash of the table's text form (128-bit FNV-1a), which is stored with the table.
 fn fingerprint(table: &Table) -> [u8; 16] {
     let hash =
         table.to_string().bytes().fold(0x6c62_272e_07bb_0142_62b8_2175_6295_c58d_u128, |hash, byte| {

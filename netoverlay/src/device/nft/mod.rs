@@ -1,7 +1,7 @@
-//! Packet filter tables as values: rendered as text for people, and sent to the kernel in one transaction.
+//! A data model of nftables tables, which can be rendered as text or sent to the kernel in one transaction.
 //!
-//! Only what the overlay needs of nftables is here. A [`Table`] is replaced as a whole; there is no editing
-//! of single rules by handle.
+//! It covers only the subset of nftables that the overlay needs. A [`Table`] is replaced as a whole; individual rules
+//! cannot be edited by handle.
 
 use std::{collections::BTreeMap, fmt, net::IpAddr};
 
@@ -11,10 +11,10 @@ mod kernel;
 
 pub use kernel::{FilterSize, Nft};
 
-/// The longest name of a table, chain, set or map, in bytes.
+/// The maximum length of a table, chain, set or map name, in bytes.
 pub const NAME_LEN_MAX: usize = 255;
 
-/// Which packets a table sees.
+/// The address family of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Family {
     /// IPv4 and IPv6.
@@ -32,7 +32,7 @@ pub struct Ruleset {
     pub tables: Vec<Table>,
 }
 
-/// A table with all it holds.
+/// A table with its sets and chains.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Table {
     /// The family.
@@ -57,7 +57,7 @@ impl Table {
 pub struct Chain {
     /// The name.
     pub name: String,
-    /// Where packets enter it; `None` is a regular chain, entered by jumps only.
+    /// The hook of a base chain; `None` for a regular chain, which is entered only by jumps.
     pub base: Option<Base>,
     /// The rules, tried in order.
     pub rules: Vec<Rule>,
@@ -69,13 +69,13 @@ impl Chain {
         Self { name: name.into(), base: None, rules }
     }
 
-    /// A chain that packets enter at `base`.
+    /// A base chain, attached to the hook in `base`.
     pub fn base(name: impl Into<String>, base: Base, rules: Vec<Rule>) -> Self {
         Self { name: name.into(), base: Some(base), rules }
     }
 }
 
-/// Where packets enter a chain.
+/// The type, hook, priority and policy of a base chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Base {
     /// The actions that the chain may take.
@@ -84,12 +84,12 @@ pub struct Base {
     pub hook: Hook,
     /// The order among chains of one hook, lower first: see [`priority`].
     pub priority: i32,
-    /// Whether packets that no rule decides on are dropped, instead of accepted.
+    /// Whether the chain's policy is `drop` instead of `accept`.
     pub drop: bool,
 }
 
 impl Base {
-    /// A base chain that accepts what no rule decides on.
+    /// A base chain with the policy `accept`.
     pub fn new(kind: ChainKind, hook: Hook, priority: i32) -> Self {
         Self { kind, hook, priority, drop: false }
     }
@@ -97,7 +97,7 @@ impl Base {
 
 /// The standard priorities of base chains.
 pub mod priority {
-    /// Marks that routing uses.
+    /// Sets marks for policy routing.
     pub const MANGLE: i32 = -150;
     /// Destination addresses are rewritten.
     pub const DSTNAT: i32 = -100;
@@ -114,11 +114,11 @@ pub enum ChainKind {
     Filter,
     /// Rewrite addresses; sees the first packet of a connection only.
     Nat,
-    /// Mark packets of this machine, which are then routed again.
+    /// Mark locally generated packets, which are then rerouted.
     Route,
 }
 
-/// A point in the packet's path.
+/// A netfilter hook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Hook {
@@ -143,9 +143,9 @@ pub enum Field {
     Ip6Destination,
     /// TCP, UDP, … as their IP protocol number.
     Protocol,
-    /// The port of TCP or UDP: match [`Field::Protocol`] before.
+    /// The TCP or UDP source port; match [`Field::Protocol`] first.
     SourcePort,
-    /// The port of TCP or UDP: match [`Field::Protocol`] before.
+    /// The TCP or UDP destination port; match [`Field::Protocol`] first.
     DestinationPort,
     InputLink,
     OutputLink,
@@ -157,15 +157,15 @@ pub enum Field {
     CtStatus,
     /// 0 original, 1 reply.
     CtDirection,
-    /// 1 if a transparent socket of this namespace takes the packet.
+    /// 1 if the packet matches a transparent socket in this namespace.
     SocketTransparent,
     /// The flags of a TCP header.
     TcpFlags,
 }
 
-/// Bits of connection tracking.
+/// Conntrack state and status bits.
 pub mod ct {
-    /// [`super::Field::CtState`]: makes no sense to connection tracking.
+    /// [`super::Field::CtState`]: conntrack considers the packet invalid.
     pub const INVALID: u32 = 1;
     /// [`super::Field::CtState`]: belongs to a known connection.
     pub const ESTABLISHED: u32 = 1 << 1;
@@ -181,7 +181,7 @@ pub mod ct {
 
 /// Bits of [`Field::TcpFlags`].
 pub mod tcp_flags {
-    /// Opens a connection, or agrees to it.
+    /// Set in a SYN or SYN-ACK.
     pub const SYN: u32 = 1 << 1;
 }
 
@@ -194,7 +194,7 @@ pub enum Value {
     Port(u16),
     /// A protocol number, a direction, a flag.
     Byte(u8),
-    /// A mark or bits, in the machine's byte order.
+    /// A mark or bit mask, in host byte order.
     Number(u32),
     /// The name of a link, at most 15 bytes.
     Link(String),
@@ -218,7 +218,7 @@ pub enum Pick {
     RoundRobin,
     /// At random.
     Random,
-    /// The same for the same source address, as long as the targets stay.
+    /// By source address hash, which is stable while the targets are unchanged.
     BySource,
 }
 
@@ -234,7 +234,7 @@ pub enum Target {
 /// How a packet is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// TCP is reset; match the protocol before.
+    /// A TCP reset; match the protocol first.
     TcpReset,
     /// ICMP "port unreachable".
     PortUnreachable,
@@ -265,7 +265,7 @@ pub enum Statement {
     Dnat(Target),
     /// Rewrites the source.
     Snat(IpAddr),
-    /// Rewrites the source to the address of the link the packet leaves by.
+    /// Rewrites the source to the address of the outgoing link.
     Masquerade,
     /// Rewrites the destination to this namespace and the port.
     Redirect(u16),
@@ -285,7 +285,7 @@ pub enum Statement {
     Counter,
 }
 
-/// A named set, or with values a map.
+/// A named set, or a map if it has values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Set {
     /// The name.

@@ -65,7 +65,7 @@ impl Reconciler {
 
     /// A container's attachment to the `number`-th of its networks.
     pub(super) fn attachment(&self, networks: &[(NetworkId, Ipv4Addr)], number: usize) -> Attachment {
-        // A network that is missing from a remembered table keeps the route that it may have.
+        // A network that is missing from a cached table keeps any default route that it has.
         let has_egress =
             |(id, _): &(NetworkId, Ipv4Addr)| self.desired.network(*id).is_none_or(|its| !its.internal);
         let default = networks.iter().position(has_egress).unwrap_or(0);
@@ -107,7 +107,7 @@ impl Reconciler {
                 Err(error) => Err(error),
             };
             match attached {
-                // A table remembered from before the restart may be older than the container.
+                // A table cached before the restart may be older than the container.
                 Err(Error::UnknownNetwork(_)) if resumes => {}
                 Err(error) if resumes => self.problem(*id, &error),
                 attached => attached?,

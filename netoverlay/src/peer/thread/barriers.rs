@@ -1,6 +1,6 @@
-//! Barriers (`Barrier`). A barrier is sent behind the packets that wait in the devices, and comes back when the
-//! peer has delivered these and has sent its containers' immediate replies. It proves that no earlier packet
-//! is in flight any more, however busy both machines are.
+//! Barriers (`Barrier`). A barrier is sent after the packets queued in the devices, and is acknowledged once the peer
+//! has delivered them and sent its containers' immediate replies. This proves that no earlier packet is still in
+//! flight, however busy both machines are.
 
 use std::mem;
 
@@ -26,7 +26,7 @@ pub(super) struct Barriers {
     count: u64,
     /// Barriers to be sent when the devices have been read.
     due: Vec<Due>,
-    /// Barriers that have not come back.
+    /// Barriers that have not been acknowledged yet.
     open: FastMap<u64, (ConnectionHandle, mpsc::Sender<bool>)>,
     /// The callers whose barriers were acknowledged in this iteration.
     back: Vec<mpsc::Sender<bool>>,
@@ -51,7 +51,7 @@ impl Barriers {
     /// Handles a received barrier. The packets before it are delivered later in this iteration.
     pub fn take(&mut self, handle: ConnectionHandle, barrier: Barrier) {
         if barrier.is_ack {
-            // Only the peer that it was sent to may return it.
+            // Only the peer that it was sent to may acknowledge it.
             if self.open.get(&barrier.number).is_some_and(|(sent, _)| *sent == handle)
                 && let Some((_, reply)) = self.open.remove(&barrier.number)
             {
@@ -62,7 +62,7 @@ impl Barriers {
         }
     }
 
-    /// Whether barriers wait until the devices have been read.
+    /// Whether any barriers are waiting for the devices to be read.
     pub fn are_due(&self) -> bool {
         !self.due.is_empty()
     }
@@ -85,8 +85,8 @@ impl Barriers {
 }
 
 impl Driver {
-    /// Sends a barrier to a peer, behind the packets that wait in the devices. `reply` receives whether it
-    /// came back; `false` if there is no connection to the peer.
+    /// Sends a barrier to a peer, after the packets queued in the devices. `reply` receives whether it was
+    /// acknowledged; `false` if there is no connection to the peer.
     pub(super) fn send_barrier(&mut self, node: &NodeId, reply: mpsc::Sender<bool>) {
         if let Some(handle) = self.slot_of(node).and_then(|slot| self.peers[slot].state.usable()) {
             self.barriers.ask(handle, reply);
@@ -95,8 +95,7 @@ impl Driver {
         }
     }
 
-    /// Sends the barriers that are due, now that the devices have been read: to the end, or as much as one
-    /// iteration allows.
+    /// Sends the barriers that are due, after the devices have been drained or read up to the per-iteration limit.
     pub(super) fn send_due_barriers(&mut self, all_read: bool) {
         for mut due in mem::take(&mut self.barriers.due) {
             due.turns += 1;

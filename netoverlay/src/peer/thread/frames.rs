@@ -26,11 +26,11 @@ const MISSES_MAX: u8 = 8;
 
 /// The result of a read from a device.
 pub(super) enum Read {
-    /// No packet waits.
+    /// No packet is queued.
     Nothing,
     /// A packet was read, and is sent.
     Sent,
-    /// A virtio header and a packet of this length together, which are in the buffer.
+    /// The buffer holds a virtio header and a packet, with this total length.
     Packet(usize),
 }
 
@@ -133,7 +133,7 @@ impl Driver {
         Read::Packet(length)
     }
 
-    /// Sends the packet that is in the frames; `None`, with everything as it was, if it has another shape or
+    /// Sends the packet that is in the frames. Returns `None` and changes nothing if it has a different shape or
     /// cannot be sealed.
     fn send_frames(&mut self, network: NetworkId, shape: Shape, length: usize, now: Instant) -> Option<()> {
         let payload = length.checked_sub(VIRTIO + shape.headers).filter(|payload| *payload > 0)?;

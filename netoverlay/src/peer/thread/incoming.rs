@@ -56,8 +56,7 @@ impl Driver {
         }
     }
 
-    /// Writes authenticated datagrams from the peers in these slots into the devices of their networks, if
-    /// they may enter there.
+    /// Writes authenticated datagrams from the peers in these slots to their networks' devices, if the routes allow it.
     pub(super) fn deliver<'p>(&self, datagrams: impl Iterator<Item = (Slot, &'p [u8])>) {
         let mut into: Option<(NetworkId, &OwnedFd)> = None;
         let mut coalescer = Coalescer::default();

@@ -1,4 +1,4 @@
-//! One connection to another node: packets, streams and what goes out on the socket.
+//! One QUIC connection to another node: its datagrams, its streams and their transmission on the socket.
 
 use std::{
     collections::HashMap,
@@ -35,10 +35,10 @@ const LARGE: usize = 1100;
 const PROBING: Duration = Duration::from_secs(1);
 /// While large packets are sent, the path is tested this often.
 const PATH_TEST_INTERVAL: Duration = Duration::from_millis(200);
-/// From the replacement of a key to the update of QUIC's own keys, which is one for both directions.
+/// The delay from replacing a packet key to the QUIC key update, which covers both directions.
 const UPDATE_AFTER: Duration = Duration::from_secs(1);
 
-/// A connection that knows whether it was used since it was last driven; if not, it need not be driven again.
+/// A connection with a dirty flag. If it was not used since it was last driven, it need not be driven again.
 pub(super) struct Watched {
     connection: Connection,
     is_dirty: bool,
@@ -105,7 +105,7 @@ pub(super) struct Link {
     pub seals: Seals,
     /// When the path was last tested for large packets.
     pub tried: Instant,
-    /// Whether large sealed packets have been sent since; nothing tells this side whether they arrive.
+    /// Whether large sealed packets have been sent since then. They are not acknowledged, so their loss is invisible.
     pub untried: bool,
     /// When QUIC's own keys are to be updated.
     pub update_at: Option<Instant>,
@@ -153,10 +153,9 @@ impl Link {
         now.duration_since(self.since) >= PROBING
     }
 
-    /// Schedules an update of QUIC's keys, because a packet key has been replaced: its successor was offered
-    /// under them, and an attacker who learns QUIC's keys later must not learn that one. Only one side does
-    /// so. If both did, one could be two updates ahead of what the other has seen, and neither would
-    /// understand the other any more.
+    /// Schedules a QUIC key update after a packet key was replaced. The new key was offered under the current QUIC
+    /// keys, and an attacker who learns later QUIC keys must not be able to recover it. Only one side initiates
+    /// updates: if both did, one could get two updates ahead, and neither could decrypt the other's packets.
     pub fn update_soon(&mut self, now: Instant) {
         if self.connection.side().is_client() {
             self.update_at.get_or_insert(now + UPDATE_AFTER);
@@ -179,7 +178,7 @@ impl Link {
         self.untried |= length >= LARGE;
     }
 
-    /// Whether to test the path now: from time to time, while large packets are sent without acknowledgement.
+    /// Whether to probe the path now, which is done periodically while large unacknowledged packets are sent.
     /// QUIC notices if the test packet is lost.
     pub fn try_path(&mut self, now: Instant) -> bool {
         let due = self.untried && now.duration_since(self.tried) >= PATH_TEST_INTERVAL;
@@ -239,5 +238,5 @@ pub(super) fn transmit_out(socket: &Udp, transmit: &Transmit, bytes: &[u8]) {
     );
 }
 
-/// A packet is larger than the path carries.
+/// A packet exceeds the path MTU.
 pub(super) struct TooBig;

@@ -23,8 +23,8 @@ const PENDING_MAX: usize = 256;
 /// The maximum number of datagrams in one call, which is the kernel's GSO limit.
 pub(super) const SEGMENTS: usize = 64;
 
-/// Sealed packets for one address, all of one length but the last, which may be shorter: they leave in one
-/// call.
+/// A GSO batch: sealed packets for one address that are sent in one system call. All have the same length, except
+/// that the last may be shorter.
 #[derive(Default)]
 pub(super) struct Batch {
     bytes: Vec<u8>,

@@ -189,7 +189,7 @@ impl Driver {
         }
     }
 
-    /// Tells the peer that has this connection that it has ended; `false` if no peer has it.
+    /// Reports a closed connection to the state machine of the peer that owns it; `false` if no peer does.
     pub(super) fn report_closed(&mut self, handle: ConnectionHandle, fault: Fault, now: Instant) -> bool {
         let Some(slot) = self.owner_of(handle) else { return false };
         tracing::debug!(peer = %self.peers[slot].id, %fault, "overlay connection closed");
@@ -279,13 +279,13 @@ impl Driver {
         link.connection.ping();
         self.busy |= link.transmit(&self.socket, &mut self.out, now);
         if test_path {
-            // In a packet of its own behind the ping, so that its loss does not lose the acknowledgment.
+            // The probe is a separate packet after the ping, so that its loss does not affect the acknowledgment.
             link.fill();
             self.busy |= link.transmit(&self.socket, &mut self.out, now);
         }
     }
 
-    /// Closes a connection that no peer has any more.
+    /// Closes a connection that no longer belongs to any peer.
     fn close(&mut self, handle: ConnectionHandle, code: u32, why: &'static [u8], now: Instant) {
         let Some(link) = self.links.get_mut(&handle) else { return };
         link.peer = None;

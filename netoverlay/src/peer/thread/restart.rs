@@ -54,7 +54,7 @@ impl Driver {
         }
     }
 
-    /// The thread's state after a restart, without connections. For `pause` it has received nothing.
+    /// The thread's state after a restart, without connections. `pause` is how long it was not receiving.
     fn anew(self, pause: Duration, now: Instant) -> Self {
         let Self { config, quic, socket, wake, counters, events, accepted, .. } = self;
         let Self { pending, routes, peers, devices, endpoint, links, .. } = self;
@@ -83,7 +83,7 @@ fn panic_message(panic: &(dyn Any + Send)) -> String {
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "no message".to_owned())
 }
 
-/// Packets with these endings make the thread panic in tests: from a container, and from a peer.
+/// Packets with these suffixes make the thread panic in tests: one from a container, and one from a peer.
 #[cfg(test)]
 pub(super) const FROM_CONTAINER: &[u8] = b"from a container: panic";
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The packets that arrive sealed without QUIC, and the keys for them.
+//! Incoming packets that are encrypted outside of QUIC, and their keys.
 
 use std::time::{Duration, Instant};
 
@@ -17,11 +17,11 @@ use crate::{
     },
 };
 
-/// Senders are told at most this often that a key is not known.
+/// The minimum interval between "unknown key" messages.
 const UNKNOWN_KEY_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Driver {
-    /// Opens a datagram that is not QUIC's in place. Returns its peer, and the length of the content behind
+    /// Decrypts a non-QUIC datagram in place. Returns its peer, and the length of the plaintext after the first
     /// [`HEAD`] bytes.
     ///
     /// [`HEAD`]: seal::HEAD

@@ -1,5 +1,5 @@
-//! The data thread under a simulated clock: two of them over the loopback, turn by turn, so that hours pass in
-//! seconds and the result does not depend on the machine's load.
+//! Two data threads on the loopback interface, stepped under a simulated clock so that hours pass in seconds and the
+//! result does not depend on the machine's load.
 
 use std::net::{SocketAddr, UdpSocket};
 
@@ -22,7 +22,7 @@ mod bulk;
 mod stalls;
 
 pub(super) const NAMES: [&str; 2] = ["a", "b"];
-/// The most turns without a step of the clock.
+/// The maximum number of iterations without advancing the clock.
 const TURNS: usize = 10_000;
 
 pub(super) fn net() -> NetworkId {
@@ -108,7 +108,7 @@ impl Node {
         let mut driver = Driver::new(config, socket, wake, Arc::default(), events, accepted).unwrap();
         let (device, theirs) = device();
         driver.devices.insert(net(), theirs);
-        // So that the numbers of keys wrap in each test.
+        // Makes the key numbers wrap around in each test.
         driver.next_key = u32::MAX - 1;
         Self { driver, events: event_receiver, _accept: accept, device }
     }
@@ -117,7 +117,7 @@ impl Node {
         self.driver.socket.local_addr().unwrap()
     }
 
-    /// Takes a turn if there is anything to do at `now`.
+    /// Runs one iteration if there is anything to do at `now`.
     fn turn(&mut self, now: Instant) -> bool {
         let due = mem::take(&mut self.driver.busy) || self.driver.alarm().is_some_and(|at| at <= now);
         self.driver.sleep(Some(Instant::now())).unwrap();
@@ -155,14 +155,14 @@ impl Node {
 struct Pair {
     nodes: [Node; 2],
     now: Instant,
-    /// A socket that sends to itself, behind all other packets on the loopback.
+    /// A socket that sends to itself, to flush all earlier packets on the loopback interface.
     barrier: UdpSocket,
     sent: u64,
 }
 
 impl Pair {
     fn new(authority: &Authority) -> Self {
-        // On one processor, the loopback keeps the order of all packets.
+        // On a single CPU, the loopback interface preserves the order of all packets.
         let mut here = CpuSet::new();
         here.set(sched_getcpu().unwrap()).unwrap();
         sched_setaffinity(Pid::this(), &here).unwrap();
@@ -183,7 +183,7 @@ impl Pair {
         }
     }
 
-    /// Takes turns until nothing is due.
+    /// Runs iterations until nothing is due.
     fn settle(&mut self) {
         for _ in 0..TURNS {
             // When this has arrived, so have all packets before it.
@@ -200,7 +200,7 @@ impl Pair {
         panic!("they never come to rest");
     }
 
-    /// Lets `time` pass, alarm by alarm.
+    /// Advances the clock by `time`, from one deadline to the next.
     fn pass(&mut self, time: Duration) {
         let until = self.now + time;
         loop {
@@ -300,7 +300,7 @@ fn a_connection_lasts_through_traffic_and_pauses_of_any_length() {
         pair.pass(Duration::from_millis(100));
     }
     assert_eq!(pair.opened()[1], sealed[1] + 400);
-    // Longer than an idle connection lasts, than a key is offered, and than a key may be used.
+    // Longer than the idle timeout, the key renewal interval and the key lifetime, respectively.
     for pause in [45, 130, 660] {
         pair.pass(Duration::from_secs(pause));
         pair.until_sealed();
@@ -333,7 +333,7 @@ fn a_key_is_followed_by_another_before_its_packets_run_out_and_after() {
         for node in &mut pair.nodes {
             assert_eq!(node.driver.counters.dropped(Reason::Forged), 0);
         }
-        // The earlier keys are forgotten in time.
+        // The earlier keys eventually expire.
         pair.pass(Duration::from_secs(5));
         pair.exchange();
         assert!(pair.nodes.iter().all(|node| node.driver.keys.len() <= 2));
@@ -381,7 +381,7 @@ fn packets_to_a_restarted_node_are_sealed_again() {
     pair.until_sealed();
     for restarts in [1, 0] {
         pair.nodes[restarts] = Node::new(restarts, &authority);
-        // A packet in flight to the earlier node; the new one has another address, as after a move.
+        // A packet is in flight to the old instance; the new one has another address, as if the node had moved.
         pair.send(1 - restarts);
         pair.introduce();
         pair.pass(Duration::from_secs(3));
@@ -413,7 +413,7 @@ fn a_barrier_comes_back_behind_all_earlier_packets_and_their_replies() {
             for node in &mut pair.nodes {
                 node.turn(pair.now);
             }
-            // The container answers at once.
+            // The container responds immediately.
             for number in pair.nodes[1].arrived() {
                 pair.nodes[1].send(&numbered(1, number));
             }
@@ -454,8 +454,8 @@ fn a_barrier_to_a_node_without_a_connection_fails_at_once() {
     assert_eq!(back.try_recv(), Ok(false), "the connection it was sent on has gone");
 }
 
-/// A node of a version before packets were sealed: it sends and takes QUIC datagrams, and ignores those that
-/// belong to no network. It greases the QUIC bit, as QUIC does by default.
+/// A node running a version that predates sealed packets: it sends and receives QUIC datagrams, and ignores those
+/// without a network. It greases the QUIC bit, which is the default.
 struct Earlier {
     endpoint: Endpoint,
     client: ClientConfig,
@@ -512,8 +512,7 @@ impl Earlier {
         }
         while connection.poll().is_some() {}
         while let Some(datagram) = connection.datagrams().recv() {
-            // That version read the four bytes before a packet like this: without a network, it ignored the
-            // datagram.
+            // This is how that version parsed the four-byte header: it ignored datagrams without a network.
             if datagram[1..4] != [0; 3] {
                 self.arrived.push(number(&datagram));
             }

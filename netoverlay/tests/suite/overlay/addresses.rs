@@ -40,7 +40,7 @@ fn connect(from: IpAddr, to: SocketAddr) -> TcpStream {
 fn nodes_with_ipv4_and_ipv6_addresses_form_one_overlay() {
     on_a_host(|links| async move {
         add_ipv6(&links, 1..3).await;
-        // The kernel would respond to the dialers' source addresses from other addresses than the dialed ones.
+        // By default, the kernel would now respond from a different address than the one that was dialed.
         sh(&format!("ip route replace local {} dev lo table local src {CLIENT}", underlay(1)));
         sh(&format!("ip -6 route replace local {} dev lo table local metric 0 src {}", ipv6(2), ipv6(1)));
         let mut table = table(3);

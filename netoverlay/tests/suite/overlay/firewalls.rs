@@ -1,4 +1,4 @@
-//! A node between two networks, beside the rules of common firewalls. Needs `ip`, `nft` and `iptables`.
+//! A node between two networks, coexisting with the rules of common firewalls. Requires `ip`, `nft` and `iptables`.
 
 use rswarm_netoverlay::{
     ProblemKind,
@@ -242,7 +242,7 @@ fn forwarding_that_an_older_version_turned_on_stays_on_only_for_other_programs()
     for has_docker in [false, true] {
         with_firewall_tools(move |links| async move {
             let neighbors = Neighbors::new(&links).await;
-            // As that version leaves it: an uplink, the record, and the setting.
+            // The state that the older version leaves behind: an uplink, the marker table, and the sysctl.
             sh(
                 "ip link add name ruaaaaaaaaaaaaa type veth peer name old; nft add table ip rswarm_forward_was_off",
             );

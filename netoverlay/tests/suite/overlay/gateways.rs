@@ -1,4 +1,4 @@
-//! Gateways: they reach tasks on other nodes without a container of their own, and their connections outlive the daemons.
+//! Gateways reach tasks on other nodes without a container of their own, and their connections outlive the daemons.
 
 use super::*;
 use rswarm_netoverlay::{
@@ -56,7 +56,7 @@ fn connections_of_a_gateway_outlive_the_daemons() {
         let spare = near.overlay.gateway_sockets(net(), 1).unwrap().remove(0);
 
         let sockets = near.overlay.shutdown().await;
-        // Its first packet is lost, and repeated until there is an overlay again.
+        // Its SYN is lost, and retransmitted until the overlay is running again.
         let connecting = tokio::spawn(TcpSocket::from_std_stream(spare).connect(to.into()));
         let near = Machine::start_in(&near.authority, 0, near.directory.clone(), sockets);
         near.overlay.apply(routed(2)).await.unwrap();

@@ -1,4 +1,4 @@
-//! State that outlives a daemon, and the traces of endpoints that change all the time.
+//! State that outlives a daemon, and kernel state leaks under constant endpoint churn.
 
 use super::*;
 
@@ -25,7 +25,7 @@ fn connections_survive_the_daemon() {
         let (code, addresses) = resolve(&containers[0], "web.", RecordType::A);
         assert_eq!((code, addresses), (ResponseCode::NoError, vec![VIP.to_string()]));
 
-        // A network that is in no table any more is removed, though an earlier daemon has made it.
+        // A network that is no longer in the table is removed, even if an earlier daemon created it.
         let machine = machines.remove(0).restart().await;
         machine.overlay.detach("c0").await.unwrap();
         machine.overlay.apply(Table { generation: 9, ..Table::default() }).await.unwrap();
@@ -115,7 +115,7 @@ fn an_ended_container_does_not_answer_for_the_next_task_at_its_address() {
         serve(&containers[0], "c0");
         assert!(who(&containers[1]).starts_with("c0"));
 
-        // The container is kept after its end, and its address is given to another task on the same node.
+        // The container is retained after it exits, and its address is reassigned to another task on the same node.
         machines[0].overlay.retire("c0", vec![(net(), task(0))]).await.unwrap();
         assert_eq!(machines[0].overlay.pinned().unwrap(), ["c0"], "what it has said last may be under way");
         attach(0, "b0", task(0)).await;
@@ -135,8 +135,8 @@ fn an_ended_container_does_not_answer_for_the_next_task_at_its_address() {
         assert!(who(&neighbour).starts_with("a0"));
         assert_eq!(machines[0].overlay.pinned().unwrap(), ["neighbour"]);
 
-        // The namespace of a container that is in no table any more is removed after a moment, also if an
-        // earlier daemon has made it.
+        // The namespace of a container that is no longer in the table is removed after a short delay, even if an
+        // earlier daemon created it.
         let [zero, one] = <[Machine; 2]>::try_from(machines).ok().unwrap();
         let zero = zero.restart().await;
         moved.generation = 3;
@@ -151,7 +151,7 @@ fn an_ended_container_does_not_answer_for_the_next_task_at_its_address() {
     });
 }
 
-/// The longest pause between answers to datagrams sent every 2 ms, until `stop`.
+/// The longest gap between responses to datagrams sent every 2 ms, until `stop`.
 fn longest_pause(from: &Netns, to: Ipv4Addr, stop: Arc<AtomicBool>) -> std::thread::JoinHandle<Duration> {
     let socket = from.run(|| UdpSocket::bind("0.0.0.0:0").unwrap()).unwrap();
     socket.connect((to, 9000)).unwrap();
@@ -237,7 +237,7 @@ fn endpoints_that_change_all_the_time_leave_no_stale_backend_and_nothing_else() 
         let (machines, containers) = cluster(2).await;
         serve(&containers[0], "zero");
         serve(&containers[1], "one");
-        // Another service, whose endpoints change with every turn, on the other node.
+        // Another service on the other node, whose endpoints change in every iteration.
         let others = |turn: u64| {
             let address = |n: u64| Ipv4Addr::new(10, 50, 0, 110 + ((turn + n) % 100) as u8);
             let endpoint = |n| Endpoint {
@@ -293,7 +293,7 @@ fn endpoints_that_change_all_the_time_leave_no_stale_backend_and_nothing_else() 
                 (calls, failed, stale)
             }
         });
-        // The sender of tables does not wait for the overlay: changes made in the meantime arrive as one.
+        // The sender does not wait for the overlay, so tables sent in the meantime are coalesced.
         let (tell, mut told) = tokio::sync::watch::channel(table(2));
         let teller = tokio::spawn({
             let served = served.clone();
@@ -377,7 +377,7 @@ fn a_connection_lasts_with_traffic_and_with_pauses() {
                 echo(&mut stream, 100_000);
             }
         };
-        // Without a pause, with short ones, and with one as long as all of it.
+        // No pauses, short pauses, and one pause for the whole duration.
         let pauses = [Duration::ZERO, Duration::from_millis(700), lasting];
         let all = pauses.map(|pause| {
             std::thread::spawn({

@@ -1,4 +1,4 @@
-//! Whole overlays with containers in namespaces: several nodes in one host namespace that the test makes.
+//! Complete overlays with containers in namespaces. All nodes share one test namespace that acts as their host.
 
 mod addresses;
 mod firewalls;
@@ -51,7 +51,7 @@ fn net() -> NetworkId {
     NetworkId::new(0x50).unwrap()
 }
 
-/// Runs `body` in a new host namespace, with the addresses of three nodes and a client.
+/// Runs `body` in a new namespace that acts as the host, with the addresses of three nodes and a client.
 fn on_a_host<F: Future<Output = ()>>(body: impl FnOnce(Links) -> F + Send + 'static) {
     if !nix::unistd::geteuid().is_root() {
         eprintln!("skipped: network namespaces need root");
@@ -262,8 +262,8 @@ async fn purge(machines: Vec<Machine>) {
     }
 }
 
-/// Greets each connection to port 80 of `container` with `name` and the client's address, then echoes it. Ends
-/// with the process; the listener ends with the namespace's last holder.
+/// Greets each connection to port 80 of `container` with `name` and the client's address, then echoes its data. Runs
+/// until the process exits; the listener lives as long as the namespace.
 fn serve(container: &Netns, name: &str) {
     let listener = container.run(|| TcpListener::bind("0.0.0.0:80").unwrap()).unwrap();
     let name = name.to_owned();
@@ -323,7 +323,7 @@ async fn visit(node: u8, bytes: usize) -> io::Result<String> {
     stream.await.unwrap()
 }
 
-/// Whether `to` answers an ICMP echo.
+/// Whether `to` replies to an ICMP echo request.
 fn ping(from: &Netns, to: Ipv4Addr) -> bool {
     let socket = from
         .run(|| {
@@ -344,7 +344,7 @@ fn question(name: &str, kind: RecordType) -> Vec<u8> {
     question.to_vec().unwrap()
 }
 
-/// Sends a question as a container does; the returned socket receives the answer.
+/// Sends a DNS query as a container does; the returned socket receives the response.
 fn ask(from: &Netns, question: &[u8]) -> UdpSocket {
     let socket = from.run(|| UdpSocket::bind("0.0.0.0:0").unwrap()).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -389,7 +389,7 @@ fn containers_reach_each_other_by_address_name_and_virtual_address() {
         let mut seen: Vec<_> =
             (0..3).map(|_| greeting(&mut dial(&containers[0], VIP).unwrap()).unwrap()).collect();
         seen.sort();
-        // A task that reaches itself by the virtual address sees the gateway as its client.
+        // A task that connects to itself through the virtual IP sees the gateway as its client.
         assert_eq!(seen, [format!("one {}", task(0)), format!("two {}", task(0)), "zero 10.50.0.1".into()]);
 
         let a = |name| resolve(&containers[1], name, RecordType::A);
@@ -432,7 +432,7 @@ fn a_container_in_two_networks_has_the_names_of_both_and_a_way_out() {
         let a = |name| resolve(&container, name, RecordType::A).1;
         assert_eq!(a("web."), [VIP.to_string()]);
         assert_eq!(a("store."), ["10.51.0.100"]);
-        // A service without tasks refuses at once.
+        // A service without tasks refuses connections immediately.
         let start = Instant::now();
         assert!(dial(&container, [10, 51, 0, 100].into()).is_err());
         assert!(start.elapsed() < Duration::from_millis(900));
@@ -481,7 +481,7 @@ fn the_last_packets_of_a_task_arrive_after_the_news_of_its_end() {
         let (machines, containers) = cluster(2).await;
         let listener = containers[1].run(|| TcpListener::bind("0.0.0.0:80").unwrap()).unwrap();
         serve(&containers[0], "zero");
-        // One of two connections goes to the task that is about to end.
+        // One of two connections goes to the task that is about to exit.
         let from = containers[0].clone();
         let dials = [(); 2].map(|()| dial(&from, VIP).unwrap());
         let (mut last, _) = listener.accept().unwrap();
@@ -513,7 +513,7 @@ fn an_ended_task_is_unrouted_everywhere_without_the_managers() {
         for (container, name) in containers.iter().zip(["zero", "one", "two"]) {
             serve(container, name);
         }
-        // The task's node reports its end; no table comes.
+        // The task's node reports the exit; no new table arrives.
         machines[1].overlay.ended(vec![(net(), task(1))]).await.unwrap();
         for (machine, container) in machines.iter().zip(&containers) {
             eventually("its name means two tasks", async || {

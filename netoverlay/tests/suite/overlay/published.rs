@@ -1,4 +1,4 @@
-//! Published ports: every node answers, whatever happens to tasks and nodes.
+//! Published ports: every node keeps serving them while tasks and nodes fail.
 
 use super::*;
 
@@ -6,7 +6,7 @@ use super::*;
 fn published_ports_answer_on_every_node_and_show_the_clients_address() {
     on_a_host(|_| async {
         let (mut machines, containers) = cluster(2).await;
-        // The other container refuses, and is passed over.
+        // The other container refuses the connection, and is skipped.
         serve(&containers[1], "one");
         for node in [0, 1, 0, 1] {
             assert_eq!(
@@ -123,7 +123,7 @@ fn published_udp_ports_answer_on_every_node_and_show_the_clients_address() {
         let mut wider = table(2);
         wider.generation = 2;
         wider.ports.push(PublishedPort { protocol: Protocol::Udp, ..wider.ports[0].clone() });
-        // The first datagram of a flow must not meet a node that does not know the port yet.
+        // The first datagram of a flow must not reach a node that does not know the port yet.
         apply_everywhere(&machines, &wider).await;
         for (container, name) in containers.iter().zip(["zero", "one"]) {
             let socket = container.run(|| UdpSocket::bind("0.0.0.0:80").unwrap()).unwrap();
@@ -163,7 +163,7 @@ fn published_udp_ports_answer_on_every_node_and_show_the_clients_address() {
     });
 }
 
-/// Waits until so many ports are open, on all nodes together.
+/// Waits until `count` ports are open, in total across all nodes.
 async fn ports_open(machines: &[Machine], count: usize) {
     eventually("the ports are open", async || {
         let mut open = 0;
@@ -176,7 +176,7 @@ async fn ports_open(machines: &[Machine], count: usize) {
     .await;
 }
 
-/// Answers each datagram to port 80 of `container` with its own bytes, followed by `name`.
+/// Echoes each datagram to port 80 of `container`, with `name` appended.
 fn serve_udp(container: &Netns, name: &'static str) {
     let socket = container.run(|| UdpSocket::bind("0.0.0.0:80").unwrap()).unwrap();
     std::thread::spawn(move || {
@@ -187,10 +187,10 @@ fn serve_udp(container: &Netns, name: &'static str) {
     });
 }
 
-/// Sends datagrams until a task answers; returns its name and how long that took.
+/// Sends datagrams until a task responds; returns its name and how long that took.
 fn answering_task(socket: &UdpSocket) -> (String, Duration) {
     let begun = Instant::now();
-    // Tells the response from late ones to the retransmissions of an earlier call.
+    // Distinguishes this response from late responses to an earlier call's retransmissions.
     let request = format!("{begun:?}");
     socket.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
     while begun.elapsed() < Duration::from_secs(10) {
@@ -233,7 +233,7 @@ async fn udp_affinity() -> (Vec<Machine>, Vec<Netns>, Table) {
 fn a_client_by_udp_stays_with_its_task_and_moves_at_once_when_that_leaves() {
     on_a_host(|_| async {
         let (machines, containers, mut stays) = udp_affinity().await;
-        // By the published port, through every node and from several ports.
+        // Through the published port, on every node and from several source ports.
         let clients: Vec<UdpSocket> = (0..6).map(|at| udp_client(at % 3)).collect();
         let ask = |clients: Vec<UdpSocket>| async {
             let asked = move || {
@@ -245,7 +245,7 @@ fn a_client_by_udp_stays_with_its_task_and_moves_at_once_when_that_leaves() {
         let (clients, answers) = ask(clients).await;
         let first = answers[0].0.clone();
         assert!(answers.iter().all(|(who, _)| *who == first), "{answers:?}");
-        // By the virtual address, from several ports of one container.
+        // Through the virtual IP, from several source ports of one container.
         let callers: Vec<UdpSocket> = (0..6)
             .map(|_| {
                 let socket = containers[0].run(|| UdpSocket::bind("0.0.0.0:0").unwrap()).unwrap();
@@ -257,7 +257,7 @@ fn a_client_by_udp_stays_with_its_task_and_moves_at_once_when_that_leaves() {
         let kept = answers[0].0.clone();
         assert!(answers.iter().all(|(who, _)| *who == kept), "{answers:?}");
 
-        // Both tasks leave and go on running: open flows move as well, and all to one task.
+        // Both tasks leave the service but keep running. Open flows move too, all to the same task.
         let leaves = |who: &str, address: Ipv4Addr| address == task(who.parse().unwrap());
         stays.generation = 3;
         stays.ports[0].backends.retain(|backend| !leaves(&first, backend.address));
@@ -324,7 +324,7 @@ fn a_connection_without_data_moves_to_another_task_when_its_node_vanishes() {
         wider.generation = 2;
         wider.ports[0].backends.remove(0);
         apply_everywhere(&machines, &wider).await;
-        // One task is silent, the other greets.
+        // One task sends nothing; the other sends a greeting.
         let mute = containers[1].run(|| TcpListener::bind("0.0.0.0:80").unwrap()).unwrap();
         serve(&containers[2], "two");
         let (mut visits, started) = (vec![], Instant::now());

@@ -1,4 +1,4 @@
-//! Nodes that are silent for a while, or for ever.
+//! Nodes that are temporarily or permanently unresponsive.
 
 use rswarm_netoverlay::device::nft::{
     Base, Chain, ChainKind, Field, Hook, Rule, Statement, Table as Filter, Value, Verdict, priority,
@@ -104,7 +104,7 @@ fn a_node_waits_for_packets_in_flight_but_not_from_silent_nodes() {
         };
         let took = settled(PATIENCE).await;
         assert!(took < PATIENCE, "took {took:?}: a mark did not come back");
-        // The silent node is given up when it becomes suspect, though there is time left.
+        // The unresponsive node is abandoned as soon as it becomes suspect, before the timeout.
         links.remove_address("lo", underlay(2).into(), 32).await.unwrap();
         let took = settled(PATIENCE).await;
         assert!(took < PATIENCE, "took {took:?}");
@@ -140,7 +140,7 @@ fn a_connection_under_way_to_a_leaving_task_goes_elsewhere_when_its_node_vanishe
             let greeting = tokio::task::spawn_blocking(move || dial.join().unwrap()).await.unwrap();
             assert!(greeting.unwrap().starts_with("zero"));
         }
-        // The second packet of a connection is sent after a second, the third after three.
+        // A SYN is retransmitted after one second, and again after three.
         let took = started.elapsed();
         assert!(took < PATIENCE, "took {took:?}");
         links.ensure_address("lo", underlay(1).into(), 32).await.unwrap();
@@ -194,7 +194,7 @@ fn a_connection_by_a_published_port_outlives_a_silence() {
         machines[0].wait_for(|event| *event == Event::Peer(peer::Event::Suspect(id(1)))).await;
         links.ensure_address("lo", underlay(1).into(), 32).await.unwrap();
         machines[0].wait_for(|event| *event == Event::Peer(peer::Event::Recovered(id(1)))).await;
-        // Connections begun in the silence finish within this time.
+        // Connections opened while the node was unresponsive finish within this time.
         let until = Instant::now() + Duration::from_secs(2);
         while Instant::now() < until {
             echo(&mut stream, 1000);

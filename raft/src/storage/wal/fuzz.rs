@@ -1,4 +1,4 @@
-//! Segments made of arbitrary bytes, and the properties of what is read from them.
+//! Fuzzing support: builds segments from arbitrary bytes, and checks the invariants of recovery.
 
 use prost::Message;
 
@@ -6,7 +6,7 @@ use super::*;
 use crate::{ClusterTag, RaftId};
 
 const IDENTITY: Identity = Identity { cluster: ClusterTag(7), id: RaftId(1) };
-/// A value in place of a length that begins the next segment.
+/// A sentinel length that starts the next segment.
 const NEXT: u16 = u16::MAX;
 
 /// Writes the bytes as the only segment.

@@ -59,7 +59,7 @@ pub(super) fn recover(
             Ok(())
         })?;
         if newest && end < bytes.len() {
-            // The unreadable rest is cut off for good, since this segment will not be the newest again. The
+            // The unreadable tail is truncated permanently, since this segment will not be the newest again. The
             // readable part is written again: after a failed sync, the kernel may consider data written that
             // never reached the disk.
             let cut = || -> io::Result<()> {
@@ -90,7 +90,7 @@ fn next_index(id: LogId) -> Result<u64, Malformed> {
 }
 
 impl Recovered {
-    /// Repeats a recorded operation. Returns the index if the record is an entry.
+    /// Replays a recorded operation. Returns the index if the record is an entry.
     fn replay(&mut self, record: Record) -> Result<Option<u64>, Malformed> {
         match record.kind.ok_or(Malformed("unknown record type"))? {
             Kind::State(state) => self.replay_state(state)?,

@@ -1,4 +1,4 @@
-//! The guarantees of the log about its files.
+//! Tests the durability and corruption detection of the write-ahead log.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
@@ -40,7 +40,7 @@ fn append(wal: &Wal, entries: Vec<Entry>) -> Notify {
     told(|done| Op::Append { entries, done }, wal)
 }
 
-/// A log of so many entries of this length, each acknowledged before the next was written.
+/// A log of `count` entries of length `len`, each acknowledged before the next was written.
 fn filled(count: u64, len: usize) -> (tempfile::TempDir, Wal) {
     let dir = tempfile::tempdir().unwrap();
     let (wal, _) = open(dir.path()).unwrap();
@@ -58,7 +58,7 @@ fn indexes(recovered: &Recovered) -> Vec<u64> {
     recovered.entries.iter().map(|entry| entry.log_id.index).collect()
 }
 
-/// Copies the files as a killed process leaves them, without the mark at the end.
+/// Copies the files as a killed process leaves them, without the end marker.
 fn copy(from: &Path) -> tempfile::TempDir {
     let to = tempfile::tempdir().unwrap();
     for file in std::fs::read_dir(from).unwrap() {
@@ -157,7 +157,7 @@ fn a_flipped_bit_anywhere_in_a_closed_log_is_refused() {
     let good = std::fs::read(&path).unwrap();
     let key = MasterKey::load_or_create(dir.path(), false).unwrap();
     let end = good.iter().rposition(|byte| *byte != 0).unwrap();
-    // The mark at the end may itself be lost, and then nothing else is.
+    // The end marker itself may be lost, in which case nothing else is.
     let mark = (0..end).rfind(|at| good[*at..].starts_with(&FRAME_MAGIC)).unwrap();
     for at in 0..mark {
         let mut bad = good.clone();

@@ -81,7 +81,7 @@ async fn packets_arrive_within_half_a_second_of_a_panic_over_bytes_of_containers
         member.mesh.route(routes(underlays, at));
     }
     exchange(&members, "first").await;
-    // On the node that dials, and on the one that is dialled.
+    // On the dialing node, and on the accepting one.
     for (at, sends, ending) in
         [(0, 0, FROM_CONTAINER), (1, 1, FROM_CONTAINER), (0, 1, FROM_PEER), (1, 0, FROM_PEER)]
     {
@@ -93,7 +93,7 @@ async fn packets_arrive_within_half_a_second_of_a_panic_over_bytes_of_containers
         assert!(took <= WITHIN, "{took:?} after {why} at {}", NAMES[at]);
         assert_eq!(members[at].mesh.counters().restarts(), before + 1);
     }
-    // The thread still ends when it is told to.
+    // The thread still stops on request.
     assert_eq!(members[0].mesh.status().await.len(), 1);
     members.iter().for_each(|member| member.mesh.stop());
     assert!(members[0].mesh.status().await.is_empty());

@@ -1,4 +1,4 @@
-//! One TCP stream of a container, in packets as large as its kernel makes them.
+//! Bulk transfer of one container's TCP stream, in GSO packets of the maximum size.
 
 use super::*;
 
@@ -20,12 +20,12 @@ impl Stream {
         Self { from, port, sent: 0, arrived: 0 }
     }
 
-    /// The byte at this place of the stream.
+    /// The byte at this offset in the stream.
     fn byte(&self, at: u32) -> u8 {
         (at.wrapping_mul(31) >> 3) as u8 ^ self.port as u8
     }
 
-    /// The next packet of the stream, behind the kernel's virtio header.
+    /// The next packet of the stream, preceded by a virtio header.
     fn next(&mut self, length: usize) -> Vec<u8> {
         let mut read = vec![0; VIRTIO + HEADERS];
         read[0] = 1;
@@ -50,7 +50,7 @@ impl Stream {
         read
     }
 
-    /// Checks a packet that has arrived: its addresses, its place in the stream and its content.
+    /// Checks a received packet: its addresses, its stream offset and its payload.
     fn take(&mut self, read: &[u8]) {
         let (virtio, packet) = read.split_at(VIRTIO);
         assert_eq!(usize::from(u16::from_be_bytes([packet[2], packet[3]])), packet.len());
@@ -68,7 +68,7 @@ impl Stream {
 }
 
 impl Pair {
-    /// Sends the next packet of `stream`, and takes what arrives of it.
+    /// Sends the next packet of `stream`, and checks the segments that arrive.
     fn stream(&mut self, stream: &mut Stream, length: usize) {
         self.nodes[stream.from].send(&stream.next(length));
         self.settle();
@@ -84,7 +84,7 @@ fn large_packets_arrive_whole_whether_their_shape_was_foreseen_or_not() {
     let mut pair = Pair::new(&Authority::new());
     pair.until_sealed();
     let mut stream = Stream::new(0, 40_000);
-    // Whole ones; a last piece of one byte; single packets; more pieces than there are places.
+    // Full segments only; a last segment of one byte; single packets; more segments than there are frames.
     let lengths =
         [44 * SIZE, 44 * SIZE, 43 * SIZE + 1, 1, SIZE, 2 * SIZE, 44 * SIZE, 65_000, 65_000, 44 * SIZE];
     for length in lengths {
@@ -109,7 +109,7 @@ fn a_large_packet_arrives_whole_when_the_key_is_used_up_within_it() {
     let mut buffer = vec![0; 1 << 17];
     pair.nodes[0].send(&stream.next(44 * SIZE));
     pair.settle();
-    // Sealed packets and QUIC's may overtake one another.
+    // Sealed packets and QUIC datagrams may be reordered relative to each other.
     let mut arrived = 0;
     while let Ok(length) = rustix::io::read(&pair.nodes[1].device, &mut buffer[..]) {
         arrived += length - VIRTIO - HEADERS;
