@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 /// A container and its task.
 #[derive(Debug)]
 pub struct Container {
-    /// Docker's id.
+    /// The container ID in Docker's format.
     pub id: String,
     /// What the daemon reports about it.
     pub state: pb::Container,
-    /// Its task, unless the managers have not told the node about it since the daemon's start.
+    /// Its task, unless the node has not received the assignment since the daemon started.
     pub task: Option<AssignedTask>,
 }
 
@@ -41,7 +41,7 @@ impl Container {
         self.task.as_ref()?.spec.containers.first()
     }
 
-    /// The most that the container may use; 0 for no limit.
+    /// The container's resource limits; 0 means unlimited.
     pub fn limits(&self) -> Resources {
         self.task.as_ref().map(|task| task.spec.resources.limits).unwrap_or_default()
     }
@@ -54,7 +54,7 @@ impl Container {
         }
     }
 
-    /// The labels of the spec, and those by which Docker's tools recognise a service's containers.
+    /// The spec's labels, plus the labels that Docker tools use to identify a service's containers.
     pub fn labels(&self, node: &str) -> BTreeMap<String, String> {
         let mut labels = self.spec().map(|spec| spec.labels.clone()).unwrap_or_default();
         let service = self.task.as_ref().map(|task| task.service.to_string()).unwrap_or_default();

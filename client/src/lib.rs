@@ -54,7 +54,7 @@ pub struct Client {
     pub insight: InsightClient<RetryingChannel>,
     /// Operations on this machine only.
     pub local: LocalClient<Channel>,
-    /// The registries of images, as this machine reaches them.
+    /// Image registry lookups, made from this machine.
     pub registries: RegistriesClient<Channel>,
     /// Access to running tasks.
     pub tasks: TasksClient<Channel>,
@@ -78,12 +78,12 @@ pub async fn connect_or_masked(socket: &Path) -> Result<Client> {
 }
 
 async fn channel(socket: &Path) -> Result<Channel> {
-    // Tried once beforehand, because the channel's own error says little.
+    // Try to connect first, because the channel's own error has little detail.
     UnixStream::connect(socket).await.map_err(|error| unreachable_daemon(socket, &error))?;
     Ok(channel_to(socket.to_owned()))
 }
 
-/// This function is not `async`, so that this crate compiles the HTTP client, and not each one that makes calls.
+/// Not `async`, so that the HTTP client is compiled once here and not in every calling crate.
 fn channel_to(path: PathBuf) -> Channel {
     let connector = tower::service_fn(move |_: Uri| {
         let path = path.clone();
@@ -157,7 +157,7 @@ impl Client {
         })
     }
 
-    /// The name or id by which managers know the node `name`; `self` is the node that this command runs on.
+    /// Resolves `self` to the local node's ID. Any other name is returned unchanged.
     pub async fn node(&mut self, name: &str) -> Result<String> {
         Ok(if name == "self" { self.status().await?.node_id } else { name.to_owned() })
     }
@@ -233,7 +233,7 @@ impl Client {
         self.request_status(pb::StatusRequest::default())
     }
 
-    /// The state of the local node without problems and headroom, for clients that ask often.
+    /// The local node's status without problems and headroom, for clients that poll frequently.
     pub fn brief_status(&mut self) -> ResponseFuture<'_, pb::StatusResponse> {
         self.request_status(pb::StatusRequest { brief: true, ..Default::default() })
     }

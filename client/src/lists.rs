@@ -1,4 +1,4 @@
-//! The objects of the cluster for lists of thousands. The daemon leaves out what no client of Docker sees.
+//! List calls that scale to thousands of objects. The daemon omits fields that Docker clients never see.
 
 use crate::{Client, Result, checked, one, pb};
 use rswarm_control::model::{Network, Node, Role, Service, Task};
@@ -13,8 +13,8 @@ pub async fn services(client: &mut Client) -> Result<Vec<Service>> {
     checked(client.control.list_services(request).await?.into_inner().services)
 }
 
-/// The services with these names, or all, as far as their tasks show them. The specs of the tasks are empty, unless they
-/// are asked for.
+/// The named services, or all services, with only the fields needed to render their tasks. Task specs are empty unless
+/// requested.
 pub async fn owners(
     mut client: Client,
     services: &[String],
@@ -33,7 +33,7 @@ pub async fn nodes(client: &mut Client) -> Result<BTreeMap<NodeId, Node>> {
     Ok(nodes.into_iter().map(|node| (node.id, node)).collect())
 }
 
-/// The tasks of these services on these nodes, without their histories. Without names they are those of all.
+/// The tasks of these services on these nodes, without their histories. An empty list of names matches all.
 pub async fn tasks(mut client: Client, services: &[String], nodes: &[String]) -> Result<Vec<Task>> {
     let (services, nodes) = (services.to_vec(), nodes.to_vec());
     let request = pb::ListTasksRequest { services, nodes, brief: true, ..Default::default() };
@@ -47,7 +47,7 @@ pub async fn networks(client: &mut Client) -> Result<BTreeMap<NetworkId, Network
     Ok(networks.into_iter().map(|network| (network.id, network)).collect())
 }
 
-/// The state of a manager, as the list of nodes has it; nothing for a worker.
+/// A manager's status according to the node list; `None` for a worker.
 pub fn manager(node: &Node, list: &pb::ListNodesResponse) -> Option<Manager> {
     let id = node.id.to_string();
     let leader = id == list.leader_id;

@@ -1,4 +1,4 @@
-//! A client whose user reads slowly.
+//! Tests a client whose caller reads streams slowly.
 
 mod unread;
 

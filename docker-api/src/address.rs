@@ -39,7 +39,7 @@ impl Address {
     }
 }
 
-/// `v1.41` as numbers.
+/// Parses an API version such as `v1.41`.
 pub(crate) fn version(text: &str) -> Option<(u32, u32)> {
     let (major, minor) = text.strip_prefix('v')?.split_once('.')?;
     Some((major.parse().ok()?, minor.parse().ok()?))

@@ -115,7 +115,7 @@ fn missing(path: &str, name: &str, why: &str) -> Failure {
     Failure::new(StatusCode::NOT_FOUND, message)
 }
 
-/// The path as an absolute one.
+/// The requested path, made absolute.
 fn path(call: &Call) -> Result<String, Failure> {
     match call.query("path") {
         "" => Err(Failure::invalid("bad parameter: path cannot be empty")),
@@ -123,7 +123,7 @@ fn path(call: &Call) -> Result<String, Failure> {
     }
 }
 
-/// The properties of the first file in an archive, of which `begin` is the beginning. `None`: more is needed.
+/// The metadata of the first file in an archive that starts with `begin`. Returns `None` if more bytes are needed.
 fn stat(path: &str, begin: &[u8]) -> Option<Json> {
     let mut rest = begin;
     loop {
@@ -135,7 +135,7 @@ fn stat(path: &str, begin: &[u8]) -> Option<Json> {
         };
         let size = number(&header[124..136]);
         let kind = header[156];
-        // Long names and further attributes stand before the file's own header.
+        // Long names and extended attributes precede the file's own header.
         if matches!(kind, b'x' | b'g' | b'L' | b'K') {
             let size = usize::try_from(size).ok()?.checked_next_multiple_of(BLOCK)?;
             rest = behind.get(size..)?;
@@ -152,7 +152,7 @@ fn stat(path: &str, begin: &[u8]) -> Option<Json> {
     }
 }
 
-/// A number in a tar header: octal digits, or binary behind a set bit.
+/// Parses a numeric tar header field: octal, or base-256 if the high bit is set.
 fn number(field: &[u8]) -> u64 {
     if field.first().is_some_and(|first| first & 0x80 != 0) {
         return field.iter().skip(1).fold(0, |sum, byte| (sum << 8) | u64::from(*byte));
@@ -161,7 +161,7 @@ fn number(field: &[u8]) -> u64 {
     digits.fold(0, |sum, digit| (sum << 3) | u64::from(*digit - b'0'))
 }
 
-/// A file's mode as Go writes it, in which Docker's clients look for directories and links.
+/// A file mode in Go's `os.FileMode` format, which Docker clients use to detect directories and symlinks.
 fn mode(bits: u64, kind: u8) -> u64 {
     let kind: u64 = match kind {
         b'2' => 1 << 27,

@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use serde_json::Value as Json;
 
-/// The largest JSON body that is read: a service with all its texts is far smaller, a config has 1.4 MB in Base64.
+/// The maximum size of a JSON body. A service spec is far smaller, and a config takes up to 1.4 MB in Base64.
 const JSON_BYTES_MAX: usize = 4 << 20;
 
 const DISCARD_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
@@ -21,7 +21,7 @@ pub(crate) struct Call {
     pub(crate) method: Method,
     /// The version of the API that the client speaks; the newest if it gives none.
     pub(crate) version: (u32, u32),
-    /// The parts of the path behind the version, decoded.
+    /// The decoded path segments after the version.
     pub(crate) path: Vec<String>,
     query: Vec<(String, String)>,
     pub(crate) headers: HeaderMap,
@@ -53,17 +53,17 @@ impl Call {
         })
     }
 
-    /// A value of the query; empty if it is not there.
+    /// The value of a query parameter; empty if it is absent.
     pub(crate) fn query(&self, key: &str) -> &str {
         self.all(key).last().unwrap_or_default()
     }
 
-    /// All values that the query has for a key.
+    /// All values of a query parameter.
     pub(crate) fn all(&self, key: &str) -> impl Iterator<Item = &str> {
         self.query.iter().filter(move |(known, _)| known == key).map(|(_, value)| value.as_str())
     }
 
-    /// Whether a value of the query is set, in the ways that Docker accepts.
+    /// Parses a boolean query parameter as Docker does.
     pub(crate) fn flag(&self, key: &str) -> bool {
         !matches!(self.query(key).trim().to_lowercase().as_str(), "" | "0" | "no" | "false" | "none")
     }
@@ -90,7 +90,7 @@ impl Call {
         let _ = tokio::time::timeout(DISCARD_TIMEOUT, discard).await;
     }
 
-    /// The body as it arrives.
+    /// The body as a stream.
     pub(crate) fn body(&mut self) -> Option<Upload> {
         self.body.take().map(Upload::new)
     }

@@ -19,10 +19,10 @@ use tokio::task::JoinSet;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum size of the request headers, which may include filters and registry credentials.
 const HEADER_BYTES_MAX: usize = 128 << 10;
-/// The pause after a connection that could not be accepted, such as when there are too many open files.
+/// The delay after `accept` fails, for example because there are too many open files.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// All connections to one listener. They end when this is dropped.
+/// All connections to one listener. They are closed on drop.
 pub(crate) struct Connections {
     api: Arc<Api>,
     permits: Arc<Semaphore>,
@@ -66,7 +66,7 @@ impl Connections {
     }
 }
 
-/// Waits a little after a connection that could not be accepted.
+/// Backs off after `accept` fails.
 pub(crate) async fn pause(error: &io::Error) {
     tracing::warn!(%error, "cannot accept a Docker API connection");
     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;

@@ -1,4 +1,4 @@
-//! Secrets and configs. The two differ in their path, and in that the bytes of a secret never come back.
+//! Secrets and configs. They differ only in their URL path, and in that a secret's data is never returned.
 
 use crate::{AUTHOR, Api, Call, Client, Failure, Filters, Reply, pb, versions};
 use bytes::Bytes;
@@ -39,8 +39,8 @@ pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     Ok(Reply::json(&json!({ "ID": created.id })).status(StatusCode::CREATED))
 }
 
-/// Changes labels, bytes or both. Docker refuses other bytes; here the services that use them are updated, so that
-/// a stack can be deployed again after one of its files has changed.
+/// Updates labels, data or both. Docker rejects changes to the data; rswarm updates the services that use it, so that
+/// a stack can be redeployed after one of its files has changed.
 pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let (kind, name, version) = (kind(call), call.path[1].clone(), versions::read(call)?);
     let json = call.json().await?;
@@ -88,7 +88,7 @@ async fn find(
     found.ok_or_else(|| Failure::new(StatusCode::NOT_FOUND, format!("{kind} {name} not found")))
 }
 
-/// `name` is the beginning of a name, `names` a whole one.
+/// The `name` filter matches a prefix, and `names` matches exactly.
 fn passes(filters: &Filters, content: &Content) -> bool {
     filters.passes("id", |id| content.id.to_string().starts_with(id))
         && filters.passes("name", |name| content.name.starts_with(name))

@@ -1,13 +1,13 @@
-//! The space that images, containers and volumes take on this machine.
+//! Disk usage of this machine's images, containers and volumes.
 
 use crate::{Api, Call, Failure, Reply, containers, images, pb};
 use rswarm_formats::short::rfc3339;
 use serde_json::{Value as Json, json};
 
-/// The first version of the API with a summary of each kind.
+/// The first API version that returns a summary per object type.
 const SUMMARIES: (u32, u32) = (1, 52);
 
-/// One kind of objects.
+/// The disk usage of one object type.
 #[derive(Default)]
 struct DiskUsage {
     items: Vec<Json>,
@@ -63,7 +63,7 @@ pub(crate) async fn df(api: &Api, call: &Call) -> Result<Reply, Failure> {
     })))
 }
 
-/// Images share layers, so that they take less than the sum of their sizes.
+/// Images share layers, so their total is less than the sum of their sizes.
 fn of_images(images: &[images::Image], containers: &[Json]) -> DiskUsage {
     let mut used = DiskUsage { total_bytes: images::layers_bytes(images), ..DiskUsage::default() };
     let mut needed = Vec::new();

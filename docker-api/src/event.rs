@@ -7,13 +7,13 @@ use rswarm_proto::v1 as pb;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 
-/// Kinds of objects by which events are filtered; each also matches events that are about another kind.
+/// The object types that can be used as event filters. Each filter also matches events of other types.
 pub(crate) const OBJECTS: [&str; 7] =
     ["service", "node", "secret", "config", "network", "container", "volume"];
 
 /// An event in Docker's form.
 pub(crate) struct Event {
-    /// The entry of the log in which it happened.
+    /// The index of the Raft log entry that caused the event.
     pub(crate) index: u64,
     pub(crate) at_ms: u64,
     pub(crate) kind: String,
@@ -22,15 +22,15 @@ pub(crate) struct Event {
     /// The node of a container.
     pub(crate) node: Option<String>,
     pub(crate) attributes: BTreeMap<String, String>,
-    /// The line that clients get.
+    /// The serialized line that is sent to clients.
     pub(crate) line: Bytes,
 }
 
 impl Event {
-    /// Translates an event. Docker does not have all kinds of objects, and clients refuse unknown ones.
+    /// Converts an event. Object types that Docker lacks are skipped, because clients reject unknown types.
     pub(crate) fn read(event: &pb::Event) -> Option<Self> {
         let kind = event.r#type.as_str();
-        // The cluster's events about volumes have other actions than Docker's.
+        // Cluster-level volume events use different actions than Docker's.
         let is_local = event.index == u64::MAX;
         if !(OBJECTS.contains(&kind) || kind == "image") || matches!(kind, "volume" | "image") && !is_local {
             return None;
@@ -78,7 +78,7 @@ impl Event {
     }
 }
 
-/// Attributes with Docker's names, which for a container include those of its labels that name the task.
+/// The attributes under Docker's names. For a container, they include the labels that identify its task.
 fn attributes(event: &pb::Event) -> BTreeMap<String, String> {
     let own = event.attributes.iter().map(|attribute| (attribute.name.clone(), attribute.value.clone()));
     let mut all: BTreeMap<String, String> = own.collect();

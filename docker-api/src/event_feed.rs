@@ -1,5 +1,5 @@
-//! The cluster's events for all clients that follow them from now on: one stream from the daemon, whose events are
-//! translated once. Clients that want earlier events, or read too slowly, have a stream of their own.
+//! A feed of live cluster events that all clients share: there is one stream from the daemon, and each event is
+//! converted once. Clients that request past events, or read too slowly, get their own stream.
 
 use crate::event::Event;
 use crate::{Failure, pb};
@@ -21,12 +21,12 @@ pub(crate) enum Update {
 
 type Shared = Arc<Mutex<Option<broadcast::Sender<Update>>>>;
 
-/// The stream that clients share, as long as there are any.
+/// The shared stream, which stays open while it has subscribers.
 #[derive(Default)]
 pub(crate) struct Feed(Shared);
 
 impl Feed {
-    /// Joins the other clients. `open` opens the stream for the first one. Some events may be older than the call.
+    /// Subscribes to the feed. The first subscriber opens the stream with `open`. Some events may predate the call.
     pub(crate) async fn join<S>(
         &self,
         open: impl Future<Output = Result<S, Failure>>,
@@ -46,7 +46,7 @@ impl Feed {
     }
 }
 
-/// Passes events on until the stream ends, or the last client is gone.
+/// Forwards events until the stream ends or the last client disconnects.
 async fn forward<S>(shared: Shared, mut events: S, sender: broadcast::Sender<Update>)
 where
     S: Stream<Item = Result<pb::EventBatch, Status>> + Unpin,

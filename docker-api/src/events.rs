@@ -46,7 +46,7 @@ struct Listener {
     filters: Filters,
     /// This node. Events of other nodes' containers are left out, because clients would look for the containers here.
     node: String,
-    /// The index of the last entry of the log whose events the client does not want.
+    /// Events up to and including this Raft log index are skipped.
     after: u64,
     /// From this time on, the local node reports container starts and exits, so the managers' copies are skipped.
     local_since_ms: u64,
@@ -67,7 +67,7 @@ pub(crate) async fn follow(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let status = client.brief_status().await?;
     let earlier_ms = now_ms().saturating_sub(CLOCK_SKEW_MS);
     let (since_ms, after) = match call.query("since") {
-        // A worker has no log, so only the time tells which events are new.
+        // A worker has no Raft log, so new events can only be identified by their timestamps.
         "" if status.applied == 0 => (now_ms(), 0),
         "" => (earlier_ms, status.applied),
         since => (moment(since)?, 0),
@@ -86,7 +86,7 @@ pub(crate) async fn follow(api: &Api, call: &Call) -> Result<Reply, Failure> {
     };
     let receiver = event_merge::merge(receiver, activity, lines, is_replay);
     if status.role() != pb::Role::Manager && api.own_task.is_none() {
-        // A worker knows its own containers without the managers, and sooner.
+        // A worker sees its own container events without the managers, and sooner.
         let own = client.containers.watch_containers(pb::WatchContainersRequest { until_ms }).await?;
         tokio::spawn(forward(listener.clone(), own.into_inner(), sender.clone()));
         let listener = Listener { local_since_ms: now_ms(), ..listener };
@@ -103,7 +103,7 @@ pub(crate) async fn follow(api: &Api, call: &Call) -> Result<Reply, Failure> {
     Ok(Reply::stream("application/json", receiver))
 }
 
-/// The cluster's events from one time to another, or without end.
+/// Streams the cluster's events in a time range, which may be open-ended.
 async fn events(
     mut client: Client,
     since_ms: u64,
@@ -187,7 +187,7 @@ async fn abort_response(message: &str, sender: &Sender) {
 }
 
 impl Listener {
-    /// Sends the wanted events of a stream until it ends, or until the client disconnects.
+    /// Forwards matching events until the stream ends or the client disconnects.
     async fn relay(
         &self,
         mut events: Streaming<pb::EventBatch>,
@@ -210,7 +210,7 @@ impl Listener {
         }
     }
 
-    /// Sends the events that the client wants. Returns whether it is still there.
+    /// Sends the events that match the client's filters. Returns whether the client is still connected.
     async fn forward(&self, events: &[Event], sender: &Sender) -> bool {
         for event in events.iter().filter(|event| self.wants(event)) {
             if sender.send((event.at_ms, Ok(event.line.clone()))).await.is_err() {

@@ -48,7 +48,7 @@ enum Progress {
 }
 
 impl Exec {
-    /// The memory that its description takes.
+    /// The size of its configuration in memory.
     fn bytes(&self) -> usize {
         let texts = self.door.args.iter().chain(&self.door.env).chain([&self.door.user, &self.door.workdir]);
         texts.map(|text| size_of::<String>() + text.len()).sum()
@@ -172,7 +172,7 @@ pub(crate) fn door(body: &Json) -> Result<pb::ExecDoor, Failure> {
     })
 }
 
-/// The size of the client's terminal, which old clients send only later.
+/// The client's terminal size. Old clients send it in a later request.
 fn console(body: &Json) -> pb::WindowSize {
     let side =
         |index: usize| field(body, "ConsoleSize")[index].as_u64().and_then(|side| u32::try_from(side).ok());
@@ -199,7 +199,7 @@ pub(crate) async fn start(api: &Api, call: &mut Call, id: &str) -> Result<Reply,
     connect(call, run, opened)
 }
 
-/// Connects the client, and remembers the terminal's input for as long as the program runs.
+/// Connects the client, and registers the terminal's input channel while the process runs.
 fn connect(call: &mut Call, run: Run, opened: TaskStream) -> Result<Reply, Failure> {
     run.execs.table().terminals.insert(run.id.clone(), opened.input());
     opened.connect(call, move |code| run.ended(code))
@@ -260,7 +260,7 @@ pub(crate) async fn attach(api: &Api, call: &mut Call, name: &str) -> Result<Rep
     connect(call, Run::new(api, &container.id), opened)
 }
 
-/// The ids of a container that runs.
+/// The IDs of a running container.
 struct Running {
     id: String,
     task: String,

@@ -8,7 +8,7 @@ use tonic::Code;
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) status: StatusCode,
-    /// The message, for people; some clients look for parts of Docker's own.
+    /// The human-readable message. Some clients match on parts of Docker's own messages.
     pub(crate) message: String,
 }
 
@@ -44,7 +44,7 @@ impl From<rswarm_client::Error> for Failure {
         };
         let help = error.help.map(|help| format!("; {help}")).unwrap_or_default();
         let message = if elsewhere {
-            // Clients look for the first sentence.
+            // Clients match on the first sentence.
             let what = error.what.replacen("this", "This", 1);
             format!("This node is not a swarm manager. {what}{help}")
         } else {

@@ -6,12 +6,12 @@ use rswarm_formats::docker::container::NameFilter;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 
-/// The values of each filter. An object passes if it has one value of each.
+/// The values of each filter. An object must match at least one value of every filter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Filters(BTreeMap<String, Vec<String>>);
 
 impl Filters {
-    /// Reads the value of `filters` in a query. `known` are the names of all filters that the list has.
+    /// Parses the `filters` query parameter. `known` lists the filters that the endpoint supports.
     pub(crate) fn read(text: &str, known: &[&str]) -> Result<Self, Failure> {
         if text.is_empty() {
             return Ok(Self::default());
@@ -47,13 +47,13 @@ impl Filters {
         self.0.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether an object passes a filter: it is not set, or `has` one of its values.
+    /// Whether an object matches a filter: either the filter is unset, or `has` is true for one of its values.
     pub(crate) fn passes(&self, name: &str, has: impl Fn(&str) -> bool) -> bool {
         let values = self.values(name);
         values.is_empty() || values.iter().any(|value| has(value))
     }
 
-    /// Whether an object with these labels passes the filter: each value must be there, with its text if it has one.
+    /// Whether the labels match every value of the filter, each of which is `KEY` or `KEY=VALUE`.
     pub(crate) fn labels(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
         self.values(name).iter().all(|wanted| has_label(labels, wanted))
     }
@@ -68,7 +68,7 @@ impl Filters {
         NameFilter::new(self.values("name")).map_err(Failure::invalid)
     }
 
-    /// The value of a filter that is true or false.
+    /// The value of a boolean filter.
     pub(crate) fn boolean(&self, name: &str) -> Result<Option<bool>, Failure> {
         match self.values(name) {
             [] => Ok(None),

@@ -1,5 +1,5 @@
 //! Entry points for untrusted bytes, used by the fuzzer (`fuzz/` beside the workspace) and by the tests that replay its
-//! inputs. No input may cause a panic, and an accepted address must mean the same when it is written again.
+//! inputs. No input may cause a panic, and an accepted URI must survive a round trip.
 
 use crate::address::Address;
 use crate::moment::moment;
@@ -13,13 +13,13 @@ use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-/// The filters that are read from an address.
+/// The filters that are parsed from a URI.
 const FILTERS: [&str; 4] = ["id", "label", "name", "until"];
 
-/// The address of a request: a path with a query, in which there may be filters and times.
+/// Fuzzes a request URI: a path and a query, which may contain filters and timestamps.
 pub fn address(bytes: &[u8]) {
     let Ok(Ok(address)) = Uri::try_from(bytes).map(|uri| Address::read(&uri)) else { return };
-    // Escaped, it may be longer than an address can be.
+    // Escaping may make it exceed the maximum URI length.
     if let Ok(uri) = Uri::try_from(written(&address)) {
         assert_eq!(Address::read(&uri).ok(), Some(address.clone()), "{uri} is another address");
     }
@@ -29,7 +29,7 @@ pub fn address(bytes: &[u8]) {
     }
 }
 
-/// The body of a request in JSON: a service, a network, a secret, a config, a volume or a program.
+/// Fuzzes a JSON request body: a service, network, secret, config, volume or exec configuration.
 pub fn body(bytes: &[u8]) {
     let Ok(json) = serde_json::from_slice::<Json>(bytes) else { return };
     if let Ok((draft, _)) = read::service(&json, Absent::Default) {
@@ -43,14 +43,14 @@ pub fn body(bytes: &[u8]) {
     let _ = exec::door(&json);
 }
 
-/// Clients send a service back as they got it, with a change.
+/// Checks a round trip, because clients update a service by sending back a modified copy.
 fn again(spec: &ServiceSpec) {
     let text = Value::from(sparse_spec(spec)).to_json();
     let json = serde_json::from_str(&text).expect("services are written as JSON");
     let _ = read::service(&json, Absent::Kept(spec));
 }
 
-/// Reads filters, and their old form as well.
+/// Parses filters in both the current and the legacy format.
 fn filters(text: &str) {
     let Ok(filters) = Filters::read(text, &FILTERS) else { return };
     let lists: BTreeMap<&str, &[String]> = FILTERS.iter().map(|name| (*name, filters.values(name))).collect();
@@ -61,7 +61,7 @@ fn filters(text: &str) {
     }
 }
 
-/// An address as text. Each byte that has a meaning in addresses is escaped, and all others too.
+/// Serializes a URI, percent-encoding all bytes and not only the reserved ones.
 fn written(address: &Address) -> String {
     let mut text = address.version.map(|(major, minor)| format!("/v{major}.{minor}")).unwrap_or_default();
     for part in &address.path {
@@ -93,7 +93,7 @@ mod tests {
     use proptest::prelude::*;
     use std::path::Path;
 
-    /// Calls `each` with every input that the fuzzer has kept for this target.
+    /// Calls `each` with every input in this target's corpus.
     fn replay(target: &str, each: impl Fn(&[u8])) {
         let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(target);
         let mut count = 0;

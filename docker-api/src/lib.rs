@@ -1,5 +1,5 @@
-//! Docker's HTTP API on unix sockets, and on a TCP port for other machines, for the tools that speak it: the docker
-//! command, Traefik, Prometheus, Portainer.
+//! The Docker Engine API, served on Unix sockets and on a TCP port for remote clients. It supports tools such as the
+//! Docker CLI, Traefik, Prometheus and Portainer.
 //!
 //! Each request is translated into calls to the daemon, and their responses into Docker's JSON. Long lists are read
 //! from the state of the daemon, which runs in this process. This crate has no policy of its own: the daemon does all
@@ -73,21 +73,21 @@ use tonic::Status;
 const VERSION: &str = "1.52";
 const VERSION_MIN: &str = "1.24";
 
-/// The author of changes, in the histories of services. Docker's clients do not name their user.
+/// The author recorded in service histories. Docker clients do not identify their user.
 const AUTHOR: &str = "Docker API";
 
 /// Reads the in-process daemon's state, with the same freshness as its responses. Returns `None` on nodes that forward
 /// reads to a manager.
 pub type ReadState = Arc<dyn Fn() -> BoxFuture<'static, Result<Option<Arc<State>>, Status>> + Send + Sync>;
 
-/// The parts that all requests share.
+/// The state that all requests share.
 pub(crate) struct Api {
     /// The daemon's socket.
     daemon: PathBuf,
     client: OnceCell<Client>,
     /// Set if the clients may see the whole state.
     read_state: Option<ReadState>,
-    /// The task in whose container the clients are, if any. They see the cluster from workers, too.
+    /// The task whose container the clients run in, if any. Such clients can read cluster state even on a worker.
     pub(crate) own_task: Option<String>,
     /// The exec instances that clients have created.
     execs: Arc<exec::Execs>,
@@ -112,7 +112,7 @@ impl Api {
         }
     }
 
-    /// The same API, which reads long lists from the state.
+    /// Makes the API serve long lists directly from the in-process state.
     pub(crate) fn with_state(self, read: ReadState) -> Self {
         Self { read_state: Some(read), ..self }
     }
@@ -134,7 +134,7 @@ impl Api {
         }
     }
 
-    /// A client of the daemon. Its connection is shared, and made again when the daemon restarts.
+    /// A daemon client. Its connection is shared, and is reestablished when the daemon restarts.
     pub(crate) async fn client(&self) -> Result<Client, Failure> {
         Ok(self.client.get_or_try_init(|| rswarm_client::connect_or_masked(&self.daemon)).await?.clone())
     }

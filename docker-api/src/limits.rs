@@ -17,12 +17,12 @@ pub(crate) struct SocketLimits {
     pub(crate) streams: Limiter,
     /// For archives that are copied from and to containers.
     pub(crate) copies: Limiter,
-    /// For large bodies in memory. Read as JSON, they take many times their size.
+    /// For large bodies held in memory. Parsed as JSON, they take many times their size.
     pub(crate) large_bodies: Limiter,
 }
 
 impl SocketLimits {
-    /// For the clients of this machine, or for those on others.
+    /// The limits for host clients or remote clients.
     pub(crate) fn of_machine() -> Self {
         Self {
             connections: 1_024,

@@ -13,7 +13,7 @@ use tonic::Streaming;
 
 /// The number of lines buffered for a slow client.
 const CHANNEL_CAPACITY: usize = 64;
-/// The longest line that is sent as one, in bytes. Clients begin a line of their own with each frame.
+/// The maximum size of a line sent in one frame, in bytes. Clients start a new line for each frame.
 const LINE_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of tasks whose log details are cached.
 const CACHED_TASKS_MAX: usize = 4_096;
@@ -75,7 +75,7 @@ pub(crate) fn attributes(container: &ContainerSpec) -> String {
     pairs.collect::<Vec<_>>().join(",")
 }
 
-/// Output on its way to a client.
+/// The state of a log stream to a client.
 struct Output {
     stdout: bool,
     stderr: bool,
@@ -120,7 +120,7 @@ impl Output {
         }
     }
 
-    /// A whole line, once it is complete. Long lines arrive in parts, between which there may be those of others.
+    /// Returns a line once it is complete. Long lines arrive in chunks, possibly interleaved with other streams' lines.
     async fn piece(&mut self, next: pb::LogLine) -> Option<Bytes> {
         // A note says that the lines of a task are missing.
         if !next.note.is_empty() {
@@ -154,7 +154,7 @@ impl Output {
     }
 }
 
-/// The nodes and services of tasks, which clients read at the beginning of each line.
+/// The node and service of each task, which clients parse from the start of each line.
 struct LogDetails {
     client: Client,
     attributes: String,
@@ -167,7 +167,7 @@ impl LogDetails {
             return cached.clone();
         }
         let request = pb::ListTasksRequest { tasks: vec![task.to_owned()], ..Default::default() };
-        // The last lines of a task may arrive when it is gone.
+        // A task's last lines may arrive after it has been removed.
         let found = self.client.tasks(request).await.map(|response| response.tasks).unwrap_or_default();
         let pb::Task { node, service, .. } = found.into_iter().next().unwrap_or_default();
         let details = format!(

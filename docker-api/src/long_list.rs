@@ -8,7 +8,7 @@ use rswarm_formats::docker::value::Value;
 /// A list that is being written.
 struct LongList<I> {
     values: I,
-    /// The part that was written last.
+    /// The most recently serialized chunk.
     chunk: String,
     is_begun: bool,
     is_complete: bool,

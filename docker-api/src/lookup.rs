@@ -1,10 +1,10 @@
-//! Finds an object by the text that clients give: its whole id, its name, or the beginning of its id.
+//! Finds an object by its full ID, its name or an ID prefix.
 
 use crate::Failure;
 use http::StatusCode;
 
-/// The object that `text` names. `of` returns the ids and the names of an object; a whole id wins over a name, and a
-/// name over the beginning of an id.
+/// Finds the object that `text` names. `of` returns an object's IDs and names. A full ID takes precedence over a name,
+/// and a name over an ID prefix.
 pub(crate) fn find<'a, T>(
     kind: &str,
     text: &str,

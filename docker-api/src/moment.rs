@@ -1,4 +1,4 @@
-//! Points in time, as clients write them.
+//! Parses timestamps in client requests.
 
 use crate::Failure;
 use rswarm_formats::short::parse_moment;

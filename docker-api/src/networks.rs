@@ -24,7 +24,7 @@ pub(crate) fn of(state: &State) -> BTreeMap<NetworkId, Network> {
     state.networks().map(|network| (network.id, Network::clone(network))).collect()
 }
 
-/// The network with this id, this name, or this beginning of an id.
+/// Finds a network by ID, name or ID prefix.
 pub(crate) async fn find(client: &mut Client, name: &str) -> Result<Network, Failure> {
     let found = client.networks(&[name.to_owned()]).await?.into_iter().next();
     let missing = || Failure::new(StatusCode::NOT_FOUND, format!("network {name} not found"));
@@ -69,7 +69,7 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
 pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let json = call.json().await?;
     let (spec, notes) = read::network(&json)?;
-    // Compose means a bridge for standalone containers, which it could not create afterward.
+    // Compose expects a bridge network for standalone containers, which it would then fail to create.
     if spec.labels.contains_key("com.docker.compose.network") && field(&json, "Driver") != "overlay" {
         return crate::containers::refuse();
     }
@@ -79,8 +79,8 @@ pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     Ok(Reply::json(&json!({ "Id": created.id, "Warning": warning })).status(StatusCode::CREATED))
 }
 
-/// Removes a network, with the last tasks on it: `docker stack rm` removes services first, and does not wait until
-/// their tasks have ended.
+/// Removes a network once its last tasks have stopped: `docker stack rm` removes services first, but does not wait for
+/// their tasks.
 pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
     let network = find(&mut client, &call.path[1]).await?;
@@ -136,7 +136,7 @@ pub(crate) async fn reconnect(_: &Api, _: &mut Call) -> Result<Reply, Failure> {
     ))
 }
 
-/// The networks that services or tasks have.
+/// The networks that services or tasks use.
 async fn used(client: &mut Client) -> Result<BTreeSet<NetworkId>, Failure> {
     let services = lists::services(client).await?;
     let tasks = lists::tasks(client.clone(), &[], &[]).await?;
@@ -154,7 +154,7 @@ fn passes(filters: &Filters, network: &Network) -> bool {
         && filters.labels("label", &network.labels)
 }
 
-/// A network with the keys that only clients of the API look for.
+/// Renders a network with the extra keys that only API clients expect.
 fn render(network: &Network) -> Struct {
     let mut view = described(network);
     if let Some(Value::Map(options)) = view.get("Options") {

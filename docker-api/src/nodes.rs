@@ -17,8 +17,8 @@ const FILTERS: [&str; 6] = ["id", "label", "membership", "name", "node.label", "
 struct Nodes {
     all: Vec<Node>,
     rest: pb::ListNodesResponse,
-    /// The root certificate that each of them trusts. Docker's clients compare it with that of the cluster to see
-    /// whether a new one has arrived everywhere.
+    /// The root certificate that every node trusts. Docker clients compare it with the cluster's to see whether a CA
+    /// rotation has completed.
     root: String,
 }
 
@@ -78,7 +78,7 @@ pub(crate) async fn remove(api: &Api, call: &Call, name: &str) -> Result<Reply, 
     Ok(Reply::empty(StatusCode::OK))
 }
 
-/// The availability that a client names.
+/// Parses a node availability.
 pub(crate) fn availability(word: &Json) -> Result<pb::Availability, Failure> {
     match word.as_str().map(str::to_lowercase).as_deref() {
         Some("active") => Ok(pb::Availability::Active),
@@ -88,7 +88,7 @@ pub(crate) fn availability(word: &Json) -> Result<pb::Availability, Failure> {
     }
 }
 
-/// The request that gives a node the whole spec that a client has sent. A client that knows no taints keeps them.
+/// Builds the request that replaces a node's spec. Taints are preserved if the client does not know about them.
 fn change(node: &Node, version: u64, spec: &Json) -> Result<pb::UpdateNodeRequest, Failure> {
     let role = match field(spec, "Role").as_str().map(str::to_lowercase).as_deref() {
         Some("worker") => pb::Role::Worker,

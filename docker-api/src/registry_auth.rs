@@ -1,4 +1,4 @@
-//! Credentials for a registry, which clients send in a header of requests that need an image.
+//! Registry credentials, which clients send in the `X-Registry-Auth` header.
 
 use crate::{AUTHOR, Client, Failure};
 use base64::Engine as _;

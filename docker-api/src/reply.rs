@@ -52,7 +52,7 @@ impl Reply {
         Self::new(StatusCode::OK, "text/plain; charset=utf-8", text)
     }
 
-    /// A text of another type, that was made for this request.
+    /// A response with a generated text body of the given content type.
     pub(crate) fn written(kind: &'static str, text: String) -> Self {
         Self::new(StatusCode::OK, kind, text)
     }

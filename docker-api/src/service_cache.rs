@@ -56,7 +56,7 @@ impl ServiceCache {
         self.key_of(service.id.clone(), status, service_bytes(service))
     }
 
-    /// As [`ServiceCache::key`], for a service in the state: each change gives it another version.
+    /// Like [`ServiceCache::key`], for a service in the in-process state, where every change increments its version.
     pub(crate) fn key_in_state(&self, service: &Service, status: Option<&pb::ServiceStatus>) -> Key {
         let Meta { version, updated_at, .. } = service.meta;
         self.key_of(service.id.to_string(), status, ("in state", version, updated_at.0))

@@ -34,7 +34,7 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     Ok(Reply::list(in_answer(all, &filters, &networks)?.into_iter()))
 }
 
-/// The services of a state that pass, with their statuses if these are wanted.
+/// Renders the matching services from the in-process state, with their statuses if requested.
 fn in_state(state: &State, filters: &Filters, with_status: bool) -> Vec<Value> {
     let networks = networks::of(state);
     let cache = ServiceCache::on(&networks);
@@ -48,7 +48,7 @@ fn in_state(state: &State, filters: &Filters, with_status: bool) -> Vec<Value> {
     rendered.map(|json| Struct::of_json("Service", json).into()).collect()
 }
 
-/// The services of an answer that pass, with their statuses if these are wanted.
+/// Renders the matching services from a daemon response, with their statuses if requested.
 fn in_answer(
     services: impl Iterator<Item = (pb::Service, Option<pb::ServiceStatus>)>,
     filters: &Filters,
@@ -58,7 +58,7 @@ fn in_answer(
     let mut list = Vec::new();
     for (service, status) in services {
         let key = cache.key(&service, status.as_ref());
-        // Filters look into the service itself.
+        // Filtering needs the parsed service, so the cached JSON is not enough.
         let json = match filters.is_empty().then(|| cache.get(&key)).flatten() {
             Some(json) => json,
             None => {
@@ -106,7 +106,7 @@ pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     let credentials = registry_auth::read(&call.headers)?;
     let mut client = api.client().await?;
     let (spec, warnings) = submitted(&mut client, call, None).await?;
-    // The managers need them to find the image.
+    // The managers need the credentials to resolve the image.
     registry_auth::store(&mut client, credentials, &spec).await?;
     let request = pb::CreateServiceRequest {
         spec: Some((&spec).into()),
@@ -152,7 +152,7 @@ pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     Ok(Reply::empty(StatusCode::OK))
 }
 
-/// Returns to the revision that the client has seen as the previous one.
+/// Rolls back to the revision that the client saw as the previous one.
 async fn roll_back(client: &mut Client, before: &Service, version: u64) -> Result<Vec<String>, Failure> {
     if before.meta.version != version {
         return Err(versions::out_of_sequence(&format!("service {}", before.spec.name)));
@@ -166,7 +166,7 @@ async fn roll_back(client: &mut Client, before: &Service, version: u64) -> Resul
     Ok(client.control.rollback_service(request).await?.into_inner().warnings)
 }
 
-/// The service with this id, this name, or this beginning of an id.
+/// Finds a service by ID, name or ID prefix.
 pub(crate) async fn find(client: &mut Client, name: &str) -> Result<Service, Failure> {
     let found = client.services(&[name.to_owned()]).await?.services.into_iter().next();
     let missing = || Failure::new(StatusCode::NOT_FOUND, format!("service {name} not found"));
@@ -204,7 +204,7 @@ async fn submitted(
     Ok((spec, warnings))
 }
 
-/// The IDs of a service's networks, which clients name as they like.
+/// Resolves a service's networks to IDs. Clients may refer to them by name or by ID.
 async fn network_ids(
     client: &mut Client,
     draft: &ServiceDraft,
@@ -215,7 +215,7 @@ async fn network_ids(
             Ok(found) => {
                 ids.insert(network.clone(), found.id);
             }
-            // The nodes' own network has no id.
+            // The host network has no ID.
             Err(failure) if failure.status == StatusCode::NOT_FOUND && network == HOST_NETWORK => {}
             Err(failure) => return Err(failure),
         }
@@ -223,10 +223,10 @@ async fn network_ids(
     Ok(ids)
 }
 
-/// The service with what Docker's daemon adds: a name, and for jobs a restart policy that lets them end.
+/// Fills in what Docker's daemon would: a name and, for jobs, a restart policy that lets them complete.
 fn completed(mut spec: ServiceSpec) -> ServiceSpec {
     if spec.name.is_empty() {
-        // The keys of the hasher are random.
+        // The hasher is randomly keyed, so the name is random.
         spec.name = format!("service-{:016x}", RandomState::new().hash_one(AUTHOR));
     }
     spelling::let_job_complete(&mut spec);
@@ -303,7 +303,7 @@ mod tests {
                 alone = alone.with("ServiceStatus", counts(status));
             }
             let alone = Value::List(vec![alone.into()]).to_json();
-            // The second time, it is known.
+            // The second pass hits the cache.
             for _ in 0..2 {
                 let services = [(pb::Service::from(&service), status)].into_iter();
                 let list = in_answer(services, &filters, &networks).expect("it is valid");

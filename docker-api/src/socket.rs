@@ -1,4 +1,4 @@
-//! The unix sockets, on which clients of this machine and of its containers connect.
+//! The Unix sockets for clients on the host and in its containers.
 
 use crate::connections::{Connections, pause};
 use crate::{Api, ReadState};
@@ -56,8 +56,8 @@ pub async fn serve_container(
 
 /// Serves all connections. Dropping the future closes them.
 ///
-/// The future is boxed because an `async fn` is compiled again by the crate that awaits it, and with it all that it
-/// contains: here, the whole API.
+/// The future is boxed because an `async fn` is recompiled by the crate that awaits it, along with everything it calls:
+/// here, the whole API.
 fn accept(listener: UnixListener, api: Api) -> BoxFuture<'static, Result<()>> {
     Box::pin(accept_all(listener, api))
 }

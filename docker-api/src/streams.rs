@@ -1,5 +1,5 @@
-//! The output of programs as Docker sends it: raw if the program has a terminal, and otherwise in frames that name
-//! the stream.
+//! Process output in Docker's stream format: raw if the process has a TTY, and otherwise multiplexed into frames that
+//! identify the stream.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -8,7 +8,7 @@ const STDOUT: u8 = 1;
 const STDERR: u8 = 2;
 pub(crate) const SYSTEM: u8 = 3;
 
-/// The kind of the body with a program's output.
+/// The content type of an output stream.
 pub(crate) fn kind(tty: bool, version: (u32, u32)) -> &'static str {
     if tty || version < (1, 42) {
         "application/vnd.docker.raw-stream"

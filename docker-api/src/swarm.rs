@@ -1,4 +1,4 @@
-//! The cluster itself: how it is made, joined and left, its tokens and its settings.
+//! The `/swarm` endpoints: init, join, leave, join tokens and cluster settings.
 
 use crate::nodes::availability;
 use crate::{Api, Call, Client, Failure, Reply, pb, versions};
@@ -8,7 +8,7 @@ use rswarm_formats::short::rfc3339;
 use serde_json::{Value as Json, json};
 use tonic::Code;
 
-/// The address on which Docker listens unless it is told otherwise. The daemon has a default of its own.
+/// Docker's default listen address. The daemon has its own default.
 const LISTEN: &str = "0.0.0.0:2377";
 
 pub(crate) async fn inspect(api: &Api) -> Result<Reply, Failure> {
@@ -101,7 +101,7 @@ pub(crate) async fn leave(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let request = pb::LeaveRequest { force: call.flag("force"), keep_volumes: false };
     match api.client().await?.local.leave(request).await {
         Ok(_) => Ok(Reply::empty(StatusCode::OK)),
-        // Docker's SDK takes 503 for success when it forces a node to leave.
+        // Docker's SDK treats 503 as success when it forces a node to leave.
         Err(status) if status.code() == Code::FailedPrecondition && !call.flag("force") => {
             Err(Failure { status: StatusCode::SERVICE_UNAVAILABLE, ..status.into() })
         }
@@ -109,7 +109,7 @@ pub(crate) async fn leave(api: &Api, call: &Call) -> Result<Reply, Failure> {
     }
 }
 
-/// Clients look for the status and for the first sentence of this error.
+/// Clients match on the status code and the first sentence of this error.
 async fn check_not_member(client: &mut Client) -> Result<(), Failure> {
     if client.brief_status().await?.state() != pb::status_response::State::Active {
         return Ok(());
@@ -231,7 +231,7 @@ fn differing(path: &str, now: &Json, wanted: &Json, found: &mut Vec<String>) {
 
 /// Rejects unsupported settings instead of silently ignoring them.
 fn supported(body: &Json) -> Result<(), Failure> {
-    // Containers' packets leave from the advertised address; the port is Docker's default.
+    // Container traffic is sent from the advertised address; the port is Docker's default.
     let default = json!({ "DataPathAddr": field(body, "AdvertiseAddr"), "DataPathPort": 4789 });
     for key in ["AutoLockManagers", "DataPathAddr", "DataPathPort"] {
         let mut found = Vec::new();

@@ -28,7 +28,7 @@ const KERNEL_FEATURES: [(&str, &str); 9] = [
 pub(crate) async fn ping(api: &Api) -> Result<Reply, Failure> {
     let status = api.client().await?.brief_status().await?;
     let swarm = match (status.state(), status.role()) {
-        // From a container, the cluster can be seen on all nodes.
+        // Clients in a container can read cluster state on any node.
         (Membership::Active, role) if role == pb::Role::Manager || api.own_task.is_some() => "active/manager",
         (Membership::Active, _) => "active/worker",
         (Membership::Pending, _) => "pending",
@@ -49,7 +49,7 @@ pub(crate) async fn version(api: &Api) -> Result<Reply, Failure> {
         "Arch": architecture(),
         "GoVersion": "",
         "KernelVersion": machine::kernel(),
-        // The docker command shows these details, and not the values above.
+        // The Docker CLI shows these details instead of the values above.
         "Components": [{
             "Name": "Engine",
             "Version": status.version,
@@ -100,7 +100,7 @@ pub(crate) async fn info(api: &Api) -> Result<Reply, Failure> {
         "OSType": "linux",
         "Architecture": std::env::consts::ARCH,
         "IndexServerAddress": "https://index.docker.io/v1/",
-        // A lab gives its nodes a part of the machine.
+        // A lab node gets only a share of the machine.
         "NCPU": if node.is_some() { capacity.nano_cpus / 1_000_000_000 } else { machine::processors() },
         "MemTotal": if node.is_some() { capacity.memory_bytes } else { machine::memory_bytes() },
         "DockerRootDir": status.state_dir,
@@ -140,7 +140,7 @@ async fn swarm(api: &Api, client: &mut Client, status: &pb::StatusResponse) -> J
     });
     if is_manager {
         let mut nodes = status.nodes.len();
-        // A worker itself knows few of them.
+        // A worker's own status lists only a few of the nodes.
         if status.role() != pb::Role::Manager
             && let Ok(response) = client.control.list_nodes(pb::ListNodesRequest {}).await
         {
@@ -180,7 +180,7 @@ pub(crate) fn plugins() -> Reply {
     Reply::json(&json!([]))
 }
 
-/// Docker's name for the architecture of this program.
+/// Docker's name for this binary's architecture.
 fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",

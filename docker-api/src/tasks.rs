@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tonic::Code;
 
-/// With this filter, clients ask for the tasks that need not be replaced, to show the progress of an update.
+/// Selects the tasks that need no replacement. Clients use this filter to show the progress of an update.
 const UP_TO_DATE: &str = "_up-to-date";
 
 const FILTERS: [&str; 8] = [UP_TO_DATE, "desired-state", "id", "label", "name", "node", "runtime", "service"];
@@ -23,14 +23,14 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let state = api.state().await?;
     let found = match state.and_then(|state| Found::in_state(&state, &filters).ok()) {
         Some(found) => found,
-        // If there is no such service or node, the daemon says so.
+        // The daemon reports the error if there is no such service or node.
         None => Found::fetch(api, &filters).await?,
     };
     Ok(Reply::list(found.render(filters)))
 }
 
-/// The tasks of the services and on the nodes that a client names, or all. With them are the objects that their JSON
-/// and the other filters need.
+/// The tasks that match the client's service and node filters, with the objects needed to render them and to apply the
+/// other filters.
 struct Found {
     tasks: Vec<Arc<Task>>,
     owners: BTreeMap<ServiceId, Arc<Service>>,
@@ -54,7 +54,7 @@ impl Found {
         let mut client = api.client().await?;
         let (services, nodes) = (filters.values("service"), filters.values("node"));
         let is_progress = !filters.values(UP_TO_DATE).is_empty();
-        // The daemon writes one answer while another is read.
+        // Send the requests concurrently, so that the daemon writes one response while another is read.
         let (owners, tasks, networks) = tokio::join!(
             lists::owners(client.clone(), services, is_progress),
             lists::tasks(client.clone(), services, nodes),
@@ -73,7 +73,7 @@ impl Found {
         })
     }
 
-    /// The JSON of the tasks that pass.
+    /// Renders the tasks that match the filters.
     fn render(self, filters: Filters) -> impl Iterator<Item = Value> + Send + 'static {
         let Self { tasks, owners, homes, networks } = self;
         let mut list = TaskList::new(networks);
@@ -99,7 +99,7 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
     Ok(Reply::value(&as_in_docker(task(&found, owner.as_ref(), &networks), &found, owner.as_ref())))
 }
 
-/// The task with this id, this name, or this beginning of an id.
+/// Finds a task by ID, name or ID prefix.
 pub(crate) async fn find(client: &mut Client, name: &str) -> Result<Task, Failure> {
     let request = pb::ListTasksRequest { tasks: vec![name.to_owned()], ..Default::default() };
     let found = client.tasks(request).await?.tasks.into_iter().next();
@@ -123,7 +123,7 @@ fn as_in_docker(mut json: Value, task: &Task, owner: Option<&Service>) -> Value 
 
 /// `owner` is the task's service, and `home` its node, if they still exist.
 fn passes(filters: &Filters, task: &Task, owner: Option<&Service>, home: Option<&Node>) -> bool {
-    // Stacks label both, and are looked for when their services are gone.
+    // Stacks label both services and containers, and clients list a stack's tasks after its services are removed.
     let labels = match (owner, task.spec.containers.first()) {
         (Some(service), _) => filters.labels("label", &service.spec.labels),
         (None, Some(container)) => filters.labels("label", &container.labels),

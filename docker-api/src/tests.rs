@@ -1,4 +1,4 @@
-//! The API in front of a state, with a daemon that cannot be reached.
+//! Tests the API against an in-process state, with an unreachable daemon.
 
 use crate::Api;
 use crate::connections::Connections;
@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tonic::Status;
 
-/// The answer to a request, if reading the state has this result.
+/// Returns the response to a request, given the result of reading the state.
 async fn get(path: &str, state: Result<Option<Arc<State>>, Status>) -> String {
     let read = move || -> BoxFuture<'static, _> {
         let state = state.clone();

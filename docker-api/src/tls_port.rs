@@ -26,18 +26,18 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between attempts to bind: the host may get the address later, or another process may release the port.
 const BIND_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// The files with a port's certificates, in PEM. They are those of `dockerd --tlsverify`.
+/// The PEM files for the port, the same as for `dockerd --tlsverify`.
 #[derive(Clone, Debug)]
 pub struct TlsFiles {
     /// The CAs that sign client certificates.
     pub ca: PathBuf,
     /// The server certificate, followed by any intermediates.
     pub cert: PathBuf,
-    /// The key of the port's certificate.
+    /// The server's private key.
     pub key: PathBuf,
 }
 
-/// The identity, the size and the time of the last change of each file that is there.
+/// The identity, size and last change time of each file that exists.
 type Versions = [Option<(u64, u64, i64, i64)>; 3];
 
 /// Changed files, and the result of loading them.
@@ -82,7 +82,7 @@ fn read(path: &Path) -> Result<Vec<u8>> {
     fs::read(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
-/// The certificates in a file: at least one.
+/// Reads the certificates in a file, which must contain at least one.
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let pem = read(path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
@@ -102,7 +102,7 @@ pub struct TlsPort {
 }
 
 impl TlsPort {
-    /// A port that is not open yet.
+    /// Loads the certificates without binding the port yet.
     ///
     /// # Errors
     /// If one of the files cannot be used.
@@ -115,9 +115,9 @@ impl TlsPort {
     /// state of that daemon.
     ///
     /// # Errors
-    /// None are known: failed connections do not end it.
+    /// None at present: failed connections do not stop the server.
     pub fn serve(self, daemon: PathBuf, state: ReadState) -> LocalBoxFuture<'static, Result<()>> {
-        // The future is boxed, so that this crate compiles it, and not the one that awaits it.
+        // The future is boxed, so that it is compiled here and not in the crate that awaits it.
         Box::pin(self.accept(Api::new(daemon).with_state(state)))
     }
 
@@ -151,7 +151,7 @@ impl TlsPort {
         }
     }
 
-    /// The certificates for the next connection. If changed files cannot be used, the former ones stay.
+    /// The TLS configuration for the next connection. If changed files fail to load, the previous one is kept.
     async fn current(&mut self) -> Arc<ServerConfig> {
         let (files, known) = (self.files.clone(), self.versions);
         // One check at a time, so that a hung file system blocks only one thread.

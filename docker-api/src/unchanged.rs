@@ -1,12 +1,12 @@
-//! Services that were updated without a change. In Docker, each update leaves a previous spec, which may be the same, and
-//! shepherd reads it after each of its updates. The cluster keeps only specs that differ.
+//! Tracks services that received a no-op update. In Docker, every update leaves a previous spec, even an identical one,
+//! and Shepherd reads it after each of its updates. The cluster only stores specs that differ.
 
 use rswarm_control::ServiceId;
 use rswarm_control::model::{Revision, Service};
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 
-/// The most services that are remembered. Their clients ask at once, so the oldest are not missed.
+/// The maximum number of services tracked. Clients read back immediately, so evicting the oldest is harmless.
 const SERVICES_MAX: usize = 1024;
 
 /// The services without a previous spec that clients of this API have updated.
@@ -25,7 +25,7 @@ impl Unchanged {
         known.push_back(before.id);
     }
 
-    /// Gives a service the previous spec that it has in Docker.
+    /// Fills in the previous spec that Docker would report.
     pub(crate) fn complete(&self, service: &mut Service) {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if service.previous.is_empty() && known.contains(&service.id) {

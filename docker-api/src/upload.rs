@@ -54,7 +54,7 @@ pub(crate) async fn whole(
     timeout(time_limit, read).await.map_err(|_| late("the body did not arrive", time_limit))?
 }
 
-/// An archive, as it arrives.
+/// A streamed archive upload.
 pub(crate) struct Upload {
     body: Incoming,
     idle_timeout: Duration,
@@ -116,7 +116,7 @@ mod tests {
         Ok(())
     }
 
-    /// The status for a client that sends this, and then waits.
+    /// Returns the response status for a client that sends this request and then stalls.
     async fn status(path: &str, rest: &str) -> String {
         let (mut client, server) = UnixStream::pair().expect("a pair of sockets");
         let served = http1::Builder::new().serve_connection(TokioIo::new(server), service_fn(answer));

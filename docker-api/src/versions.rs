@@ -1,24 +1,23 @@
-//! Versions of objects: a client sends the one that it has read along with its change.
+//! Optimistic concurrency control: with each update, a client sends the object version that it read.
 
 use crate::{Call, Failure};
 use http::StatusCode;
 
-/// The version of an object from which a client has made its change.
+/// The object version on which the client based its update.
 pub(crate) fn read(call: &Call) -> Result<u64, Failure> {
     parsed(call.query("version"))
 }
 
 fn parsed(text: &str) -> Result<u64, Failure> {
     match text.parse() {
-        // The daemon would take it for any version, and no object has it.
+        // The daemon would treat 0 as "any version", and no object has version 0.
         Ok(0) => Err(out_of_sequence("the object")),
         Ok(version) => Ok(version),
         Err(_) => Err(Failure::invalid(format!("invalid version: '{text}'"))),
     }
 }
 
-/// The failure for a change of an object that somebody else has changed. Clients look for its first words, and try
-/// again.
+/// The error for a conflicting concurrent update. Clients match on the start of the message and retry.
 pub(crate) fn out_of_sequence(what: &str) -> Failure {
     let message = format!("update out of sequence: {what} has changed since it was read");
     Failure::new(StatusCode::INTERNAL_SERVER_ERROR, message)

@@ -45,7 +45,7 @@ pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure>
         return Err(missing(&name));
     }
     match client.local.remove_volume(pb::RemoveVolumeRequest { name, force }).await {
-        // A container has it.
+        // The volume is in use by a container.
         Err(status) if status.code() == Code::FailedPrecondition => {
             Err(Failure { status: StatusCode::CONFLICT, ..status.into() })
         }
@@ -55,12 +55,12 @@ pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure>
 
 pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &["all", "label", "label!"])?;
-    // Before this version, clients meant all volumes without saying so.
+    // Before API 1.42, pruning included named volumes by default.
     let with_named = filters.boolean("all")?.unwrap_or_default() || call.version < (1, 42);
     let mut client = api.client().await?;
     let needed = match client.control.list_cluster_volumes(pb::ListClusterVolumesRequest {}).await {
         Ok(listed) => listed.into_inner().volumes,
-        // The node is in no cluster, or its managers are too old to know.
+        // The node is not in a cluster, or its managers are too old to support this call.
         Err(status)
             if matches!(
                 status.code(),
@@ -89,7 +89,7 @@ pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> 
                 removed.push(volume.name);
                 reclaimed_bytes += size_bytes.unwrap_or_default();
             }
-            // A container has it by now.
+            // A container has started using the volume in the meantime.
             Err(status) if status.code() == Code::FailedPrecondition => {}
             Err(status) => return Err(status.into()),
         }

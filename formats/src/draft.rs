@@ -1,4 +1,4 @@
-//! Objects as texts declare them: they refer to each other by name.
+//! Objects as parsed from input, which refer to each other by name.
 
 use rswarm_control::NetworkId;
 use rswarm_control::admission::Joined;
@@ -13,12 +13,12 @@ pub struct ServiceDraft {
     pub spec: ServiceSpec,
     /// The networks that it joins.
     pub networks: Vec<Joined>,
-    /// The names of the fields that the text gives, for texts that may leave others as they are. See
+    /// The names of the fields that the input sets, for inputs that leave other fields unchanged. See
     /// [`field_names`](rswarm_control::admission::field_names).
     pub fields: BTreeSet<String>,
 }
 
-/// A secret or a config with its bytes.
+/// A secret or config with its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ContentDraft {
     /// The kind.
@@ -27,17 +27,17 @@ pub struct ContentDraft {
     pub name: String,
     /// Labels, for people and tools.
     pub labels: Labels,
-    /// Whether the bytes are a template.
+    /// Whether the data is a template.
     pub template: bool,
-    /// The bytes.
+    /// The data.
     pub bytes: Opaque,
 }
 
 impl ServiceDraft {
-    /// The service with the ids of its networks. `host` is the nodes' own network if it has no id.
+    /// Resolves the service's networks to IDs. `host` means the host network unless it resolves to an ID.
     ///
     /// # Errors
-    /// The error of the function that finds the id for a name.
+    /// If `id` fails to resolve a name.
     pub fn resolved<E>(self, id: impl Fn(&str) -> Result<NetworkId, E>) -> Result<ServiceSpec, E> {
         let Self { mut spec, networks, fields: _ } = self;
         for Joined { network, aliases, address } in networks {

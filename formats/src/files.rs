@@ -14,7 +14,7 @@ pub struct Files {
     pub contents: BTreeMap<String, Vec<u8>>,
     /// Files that could not be read, with the reasons.
     pub missing: BTreeMap<String, String>,
-    /// The paths that were looked up on a disk, as far as they can be mounted.
+    /// What was found on disk at each mountable path that was looked up.
     pub local: BTreeMap<String, Local>,
     /// The objects of the cluster that decide how such paths are mounted.
     pub existing: Existing,
@@ -22,7 +22,7 @@ pub struct Files {
     pub variables: BTreeMap<String, String>,
 }
 
-/// A path of the machine that deploys.
+/// What exists at a path on the deploying machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum Local {
@@ -52,14 +52,14 @@ pub struct Existing {
     pub contents: BTreeMap<String, bool>,
 }
 
-/// A relative path that services mount. Its mounts have an upload without a digest, which the caller completes.
+/// A relative path that services mount. Its mounts refer to an upload whose digest the caller fills in.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MountedPath {
     /// The name that a volume for the path has, or would have.
     pub name: String,
     /// The volume that has its files. Without one, they are an immutable copy or a config.
     pub volume: Option<String>,
-    /// Whether the path needs an upload, and is no config, secret or imported volume.
+    /// Whether the path needs an upload, as opposed to being a config, secret or imported volume.
     pub is_uploaded: bool,
     /// Whether it is a single file.
     pub is_file: bool,
@@ -67,7 +67,7 @@ pub struct MountedPath {
     pub mount_points: BTreeMap<String, bool>,
     /// The paths inside it that other mounts cover, and whether each is a file. They must exist in a read-only mount.
     pub covered: BTreeMap<String, bool>,
-    /// If it has a volume: the existing volumes of directories around the path, each with the path inside it.
+    /// If it has a volume: the existing volumes of its ancestor directories, each with the path relative to it.
     pub surrounding: Vec<(String, String)>,
 }
 
@@ -84,17 +84,17 @@ pub enum Reading {
 /// The objects that files declare. They refer to each other by name.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Declared {
-    /// The name of the whole, if the files give one.
+    /// The project name, if the files specify one.
     pub name: Option<String>,
     /// The services, by name.
     pub services: BTreeMap<String, ServiceDraft>,
-    /// The names of the services that the files have, but that are not wanted now.
+    /// The names of the services that are defined but currently disabled.
     pub disabled: BTreeSet<String>,
     /// The networks, by name.
     pub networks: BTreeMap<String, NetworkSpec>,
     /// The secrets and configs.
     pub contents: Vec<ContentDraft>,
-    /// The objects of the cluster that the services use and the files do not declare: kinds with names.
+    /// The kind and name of each external object: one that the services use but the files do not declare.
     pub external: BTreeSet<(&'static str, String)>,
     /// The host paths that Compose would create if they were missing.
     pub create_paths: BTreeSet<String>,
@@ -105,7 +105,7 @@ pub struct Declared {
 }
 
 impl Declared {
-    /// Whether everything that the files ask for is in the objects.
+    /// Whether nothing in the files was rejected.
     pub fn is_whole(&self) -> bool {
         self.diagnostics.iter().all(|remark| remark.outcome != Outcome::Rejected)
     }
@@ -143,7 +143,7 @@ pub struct Diagnostic {
     pub file: String,
     /// The line, from 1.
     pub line: usize,
-    /// The place in the file's structure.
+    /// The field path within the file.
     pub place: FieldPath,
     /// The outcome.
     pub outcome: Outcome,
@@ -156,9 +156,9 @@ pub struct Diagnostic {
 pub enum Outcome {
     /// It declares an object.
     Applied,
-    /// It has no effect, and does no harm.
+    /// It is ignored, which is harmless.
     Noted,
-    /// It asks for something that cannot be done, so the object is missing.
+    /// It requests something unsupported or invalid, so the object is omitted.
     Rejected,
 }
 

@@ -1,7 +1,7 @@
-//! Translations between the texts that users and tools write and the model of `control`.
+//! Converts between the text formats that users and tools write and the model in `control`.
 //!
-//! Text, names and variables go in; objects go out with notes about each place, and the reverse. Deliberately
-//! absent are the disk, the network, the clock and the environment: `clippy.toml` forbids them.
+//! Parsers take text, names and variables, and return objects with per-field diagnostics; renderers do the reverse. The
+//! crate deliberately has no access to the disk, network, clock or environment, which `clippy.toml` enforces.
 
 pub mod compose;
 pub mod docker;

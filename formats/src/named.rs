@@ -1,4 +1,4 @@
-//! Values of the model by their names, which Docker's JSON, Compose files and options share.
+//! The names of the model's enum values, shared by Docker's JSON, Compose files and command-line options.
 
 use rswarm_control::model::{
     Availability, EndpointMode, FailureAction, Filling, NodeStatus, OnNodeLoss, PortMode, Protocol,

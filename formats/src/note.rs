@@ -1,28 +1,28 @@
-//! Remarks about places in what was read.
+//! Diagnostics about fields of the input.
 
 use std::fmt;
 
-/// The place of a value in an object of objects and lists: `TaskTemplate.Networks[1].Target`.
+/// The path to a value in nested objects and lists: `TaskTemplate.Networks[1].Target`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FieldPath(pub Vec<Step>);
 
-/// One step to a place.
+/// One segment of a field path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
-    /// Into an object.
+    /// An object key.
     Key(String),
-    /// Into a list, from 0.
+    /// A zero-based list index.
     Item(usize),
 }
 
 impl FieldPath {
-    /// The place of a key in the object here.
+    /// Returns this path with a key appended.
     #[must_use]
     pub fn key(&self, key: &str) -> Self {
         Self([&self.0[..], &[Step::Key(key.to_owned())]].concat())
     }
 
-    /// The place of an item in the list here.
+    /// Returns this path with a list index appended.
     #[must_use]
     pub fn item(&self, index: usize) -> Self {
         Self([&self.0[..], &[Step::Item(index)]].concat())
@@ -42,12 +42,12 @@ impl fmt::Display for FieldPath {
     }
 }
 
-/// A remark about a place.
+/// A diagnostic about a field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
-    /// The place.
+    /// The field's path.
     pub place: FieldPath,
-    /// The remark, for the user.
+    /// The message for the user.
     pub text: String,
 }
 
@@ -60,7 +60,7 @@ impl fmt::Display for Note {
     }
 }
 
-/// The error for something that cannot be translated: all reasons, each with its place. There is at least one.
+/// The error for input that cannot be converted: one or more reasons, each with its field path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection(pub Vec<Note>);
 

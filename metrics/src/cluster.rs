@@ -16,13 +16,13 @@ pub(super) struct Cluster {
     pub(super) tasks: Vec<pb::Task>,
 }
 
-/// The tasks of a service that are wanted, by their state.
+/// A service's tasks whose desired state is running, counted by state.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tasks<'a> {
     ready: u32,
     starting: u32,
     pending: u32,
-    /// Since when the oldest of them waits for a node, and why.
+    /// Since when the oldest pending task has been waiting for a node, and why.
     waiting: Option<(u64, &'a str)>,
 }
 
@@ -35,7 +35,7 @@ pub(super) fn add_member(text: &mut Text, status: &pb::StatusResponse, hostname:
     if status.node_id.is_empty() {
         return;
     }
-    // Dashboards join this one with others to show names in place of ids.
+    // Dashboards join this metric with others to show names instead of IDs.
     let labels = Labels::one("node_id", &status.node_id)
         .with("container_label_com_docker_swarm_node_id", &status.node_id)
         .with("node_name", hostname);
@@ -106,7 +106,7 @@ impl Cluster {
             let waiting = tasks.get(service.id.as_str()).and_then(|tasks| tasks.waiting);
             let waits_ms = waiting.map_or(0, |(since_ms, _)| now_ms.saturating_sub(since_ms));
             let mut labels = Labels::one("service", name);
-            // The managers may not have looked for a node yet.
+            // The scheduler may not have tried to place the task yet.
             if let Some((_, note)) = waiting.filter(|(_, note)| !note.is_empty()) {
                 labels = labels.with("reason", lack(note));
             }
@@ -157,7 +157,7 @@ impl Cluster {
     }
 }
 
-/// The wanted tasks by the ids of their services.
+/// The tasks whose desired state is running, by service ID.
 fn tasks(all: &[pb::Task]) -> BTreeMap<&str, Tasks<'_>> {
     let mut services: BTreeMap<&str, Tasks<'_>> = BTreeMap::new();
     for task in all.iter().filter(|task| task.desired() == Desired::Running) {
@@ -186,7 +186,7 @@ fn tasks(all: &[pb::Task]) -> BTreeMap<&str, Tasks<'_>> {
     services
 }
 
-/// Whether a running task takes connections.
+/// Whether a running task is ready for connections.
 fn is_ready(task: &pb::Task) -> bool {
     let unhealthy = |status: &pb::TaskStatus| matches!(status.health(), Health::Starting | Health::Unhealthy);
     !task.status.as_ref().is_some_and(|status| status.unready || unhealthy(status))

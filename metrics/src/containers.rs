@@ -9,7 +9,7 @@ use rswarm_control::model::STACK_LABEL;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::container::State;
 
-/// The labels of containers that become labels of their metrics. All others would multiply the series.
+/// The container labels that are exported as metric labels. Exporting all of them would raise the cardinality.
 const LABELS: [&str; 6] = [
     STACK_LABEL,
     "com.docker.swarm.node.id",

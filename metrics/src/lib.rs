@@ -1,8 +1,8 @@
-//! Metrics of this node, its containers and its cluster, for Prometheus: under the names that existing dashboards know,
-//! beside some of our own.
+//! Prometheus metrics for this node, its containers and its cluster. They use the names that existing dashboards
+//! expect, plus some that are specific to rswarm.
 //!
-//! Nothing is measured unless a client asks. Each node answers for itself, and the leader also for the cluster.
-//! Deliberately absent are histories.
+//! Metrics are only collected on request. Each node reports its own, and the leader also reports the cluster's. This
+//! crate deliberately keeps no history.
 
 mod cluster;
 mod containers;
@@ -32,8 +32,8 @@ use tokio::sync::OnceCell;
 use tokio::time::timeout;
 use tonic::Code;
 
-/// How long the leader gets to list the cluster's objects. Without a quorum it may not answer, and the rest of the
-/// metrics is worth having.
+/// The timeout for listing the cluster's objects. Without a quorum the leader may not respond, and the other metrics
+/// are still useful.
 const CLUSTER_WITHIN: Duration = Duration::from_secs(3);
 
 /// The metrics of one daemon, with a short-lived cache for the clients of one socket or port.
@@ -46,13 +46,13 @@ pub struct Metrics {
     nodes: Recent<discovery::Nodes>,
 }
 
-/// The answers of the daemon and the kernel at one time.
+/// A snapshot of the data from the daemon and the kernel.
 struct Facts {
     now_ms: u64,
     status: pb::StatusResponse,
     containers: Containers,
     machine: Machine,
-    /// Only the leader has it.
+    /// Only set on the leader.
     cluster: Option<Cluster>,
 }
 
@@ -125,7 +125,7 @@ impl Facts {
         Ok(Self { now_ms: now_ms(), status, containers: containers?, machine, cluster })
     }
 
-    /// The text in pieces.
+    /// Renders the exposition text in chunks.
     fn write(&self, format: Format, part: Part) -> Vec<String> {
         let mut text = Text::new(format, part);
         let hostname = &self.containers.hostname;

@@ -1,4 +1,4 @@
-//! A TCP address for metrics, for a Prometheus outside of the cluster. Nothing else of the daemon answers there.
+//! A TCP listener for metrics, for a Prometheus outside the cluster. It exposes no other part of the daemon's API.
 
 use crate::{Metrics, discovery};
 use axum::Router;
@@ -23,16 +23,16 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// The most connections at the same time.
+/// The maximum number of concurrent connections.
 const CONNECTIONS: usize = 32;
-/// The time for a request with its answer. Each has a connection of its own.
+/// The timeout for a request and its response. Each request uses its own connection.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
 /// The pause after a failure to listen or to accept a connection.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Answers requests for metrics at `addr` with the help of the daemon at `daemon`, until the future is dropped.
+/// Serves metrics on `addr`, backed by the daemon at `daemon`, until the future is dropped.
 pub fn serve_metrics(addr: SocketAddr, daemon: PathBuf) -> LocalBoxFuture<'static, ()> {
-    // The future is boxed, so that this crate compiles it, and not the one that awaits it.
+    // The future is boxed, so that it is compiled here and not in the crate that awaits it.
     Box::pin(accept(addr, daemon))
 }
 
@@ -76,7 +76,7 @@ async fn listen(addr: SocketAddr) -> TcpListener {
     }
 }
 
-/// Answers the request of a client at this port.
+/// Serves one request from a client connected to `port`.
 async fn serve(metrics: Arc<Metrics>, stream: TcpStream, client: IpAddr, port: u16) {
     let service = TowerToHyperService::new(router(client, port).with_state(metrics));
     let served = http1::Builder::new()

@@ -1,5 +1,5 @@
-//! The metrics of this machine, with the names and labels that node_exporter gives them: those that common dashboards
-//! ask for. The kernel's files go in, so that nothing here depends on the machine.
+//! The host metrics that common dashboards use, with the names and labels of `node_exporter`. The parsers take the
+//! contents of the kernel's files, so they do not depend on the host.
 
 use super::text::{Kind, Labels, Text};
 use rswarm_proto::v1 as pb;
@@ -8,11 +8,11 @@ use std::fs::read_to_string;
 
 /// The kernel counts CPU time in hundredths of a second.
 const TICKS: f64 = 100.0;
-/// The unit of the kernel's counts of disks, whatever a disk's own.
+/// The sector size in the kernel's disk statistics, regardless of the disk's real sector size.
 const SECTOR_BYTES: u64 = 512;
 /// CPU modes, in the kernel's order. Guest time is included in the first two.
 const MODES: [&str; 8] = ["user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal"];
-/// The kernel's amounts of memory that become metrics.
+/// The `/proc/meminfo` fields that are exported.
 const MEMORY: [&str; 9] = [
     "MemTotal",
     "MemFree",
@@ -24,20 +24,20 @@ const MEMORY: [&str; 9] = [
     "SwapTotal",
     "SwapFree",
 ];
-/// The counts of a network device, in the kernel's order for both directions.
+/// A network device's counters, in the order that the kernel uses for both directions.
 const TRAFFIC: [(&str, &str); 4] =
     [("bytes", "Bytes"), ("packets", "Packets"), ("errs", "Errors"), ("drop", "Dropped packets")];
 /// The index of the byte counter in this list.
 pub(super) const BYTES: usize = 0;
 
-/// The machine at one time.
+/// A snapshot of the host's statistics.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Machine {
     /// The name of each CPU, and its ticks in each mode.
     cpus: Vec<(String, Vec<u64>)>,
     boot_seconds: u64,
     load: Vec<f64>,
-    /// Bytes by the kernel's names.
+    /// Sizes in bytes, by `/proc/meminfo` field name.
     memory: BTreeMap<String, u64>,
     pub(super) devices: Vec<Device>,
     disks: Vec<Disk>,
@@ -47,7 +47,7 @@ pub(super) struct Machine {
     /// The name and the version of the distribution.
     pub(super) distribution: String,
     interrupts: u64,
-    /// The number of processes that run, and of those that wait for a disk.
+    /// The numbers of running processes and of processes blocked on I/O.
     processes: [u64; 2],
 }
 
@@ -59,7 +59,7 @@ pub(super) struct Device {
     pub(super) sent: [u64; 4],
 }
 
-/// A disk with the kernel's counts.
+/// A disk with its `/proc/diskstats` counters.
 #[derive(Clone, Debug)]
 struct Disk {
     name: String,
@@ -129,7 +129,7 @@ impl Machine {
                 "procs_running" => machine.processes[0] = first(),
                 "procs_blocked" => machine.processes[1] = first(),
                 name => {
-                    // The first line is the sum of all processors.
+                    // The first line is the total for all CPUs.
                     let number = name.strip_prefix("cpu").filter(|number| !number.is_empty());
                     machine.cpus.extend(number.map(|number| (number.to_owned(), numbers(fields))));
                 }
@@ -158,7 +158,7 @@ impl Machine {
         self.memory.get(name).copied().unwrap_or_default()
     }
 
-    /// The use of the whole machine, as if it were a container; 0 if unknown.
+    /// The resource usage of the whole machine, as if it were a container; 0 if unknown.
     pub(super) fn usage(&self) -> pb::TaskUsage {
         let time_ns = |modes: &[usize]| {
             let each = self.cpus.iter();
@@ -184,7 +184,7 @@ impl Machine {
         }
     }
 
-    /// Adds the metrics of the machine, whose host name is `hostname`.
+    /// Adds the metrics of the machine named `hostname`.
     pub(super) fn add(&self, text: &mut Text, hostname: &str, now_ms: u64) {
         let (cpus, memory) = (self.cpus.len() as f64, self.memory("MemTotal") as f64);
         for (name, help, value) in [
@@ -252,7 +252,7 @@ impl Machine {
     }
 
     fn add_disks(&self, text: &mut Text) {
-        // The column, and the factor from its unit.
+        // Each entry has the column index and the unit conversion factor.
         for (name, help, column, factor) in [
             ("node_disk_reads_completed_total", "Reads.", 0, 1.0),
             ("node_disk_read_bytes_total", "Bytes read.", 2, SECTOR_BYTES as f64),
@@ -297,7 +297,7 @@ fn numbers<'a>(fields: impl Iterator<Item = &'a str>) -> Vec<u64> {
     fields.map_while(|word| word.parse().ok()).collect()
 }
 
-/// The disks that were used, without partitions and without disks in memory or in files.
+/// The disks that have had I/O, excluding partitions, RAM disks and loop devices.
 fn disks(diskstats: &str) -> Vec<Disk> {
     let mut disks: Vec<Disk> = Vec::new();
     for line in diskstats.lines() {

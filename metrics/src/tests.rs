@@ -40,7 +40,7 @@ fn machine() -> Machine {
     machine
 }
 
-/// The counts of a gateway that has answered four requests.
+/// The counters of a gateway that has served four requests.
 pub(super) fn requests() -> pb::HttpCounts {
     let count = pb::HttpCount {
         service: "web".into(),
@@ -172,7 +172,7 @@ fn written(format: Format) -> String {
     part(format, Part::All)
 }
 
-/// The leader's answers.
+/// The data that the leader collects.
 pub(super) fn facts() -> Facts {
     Facts {
         now_ms: NOW_MS,
@@ -212,7 +212,7 @@ fn names_say_their_type_and_their_unit() {
     let types = types(&text);
     assert!(types.len() > 60, "{}", types.len());
     for (name, kind) in types {
-        // These come from the kernel, and are known by its spelling.
+        // These names keep the kernel's spelling.
         let is_snake_case = name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
         assert!(is_snake_case || name.starts_with("node_memory_"), "{name}");
         match kind {
@@ -278,7 +278,7 @@ fn the_documentation_lists_our_own_metrics() {
     assert_eq!(named, exist);
 }
 
-/// Whether a word is the name of a metric that only rswarm has.
+/// Whether a token is the name of an rswarm-specific metric.
 fn is_own(word: &str) -> bool {
     word.starts_with("rswarm_") && word.chars().all(|c| c.is_ascii_lowercase() || c == '_')
 }

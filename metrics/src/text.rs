@@ -9,7 +9,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// The capacity of a chunk, whose last line exceeds that size.
 const CHUNK_CAPACITY: usize = CHUNK_BYTES + CHUNK_BYTES / 8;
 
-/// The two forms of the text.
+/// The two exposition formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
     /// The older one, which every client reads.
@@ -18,7 +18,7 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// The form for a client with this `Accept` header.
+    /// Selects the format for this `Accept` header.
     pub(super) fn accepted(accept: &str) -> Self {
         let is_open = |kind: &str| {
             let mut parts = kind.split(';').map(str::trim);
@@ -36,8 +36,8 @@ impl Format {
     }
 }
 
-/// The metrics that a client asks for. Configurations of Prometheus know several exporters; each gives a part, so that
-/// nothing is counted twice.
+/// The subset of metrics that a client requests. Prometheus configurations often scrape several exporters, and each
+/// job gets its own subset, so that nothing is counted twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Part {
     All,
@@ -72,7 +72,7 @@ impl Part {
 /// The type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// It only grows, and its name ends in `_total`.
+    /// A monotonic counter, whose name ends in `_total`.
     Counter,
     Gauge,
     /// A gauge that Docker gives the name of a counter.
@@ -113,7 +113,7 @@ pub(super) struct Series {
     pub(super) labels: Labels,
     /// The upper bound and the count of each bucket.
     pub(super) groups: Vec<(f64, u64)>,
-    /// The number of all values, greater ones included.
+    /// The total number of observations, including those above the last bucket.
     pub(super) count: u64,
     pub(super) sum: f64,
 }
@@ -132,7 +132,7 @@ impl Text {
         Self { format, part, complete: Vec::new(), text: String::with_capacity(CHUNK_CAPACITY) }
     }
 
-    /// Adds all samples of a metric. A metric without samples is left out, and so is one that is not asked for.
+    /// Adds all samples of a metric. The metric is skipped if it has no samples or was not requested.
     pub(super) fn add<L: Borrow<Labels>>(
         &mut self,
         kind: Kind,
@@ -145,7 +145,7 @@ impl Text {
             return;
         }
         let (family, word) = match (self.format, kind) {
-            // There, the suffix belongs to the samples only.
+            // In OpenMetrics, only the samples have the suffix.
             (Format::OpenMetrics, Kind::Counter) => (name.strip_suffix("_total").unwrap_or(name), "counter"),
             (Format::Prometheus, Kind::Counter) => (name, "counter"),
             (_, Kind::Gauge) => (name, "gauge"),
@@ -166,7 +166,7 @@ impl Text {
         }
     }
 
-    /// Adds a histogram. One without series is left out, and so is one that is not asked for.
+    /// Adds a histogram. It is skipped if it has no series or was not requested.
     pub(super) fn add_histogram(&mut self, name: &str, help: &str, all: impl IntoIterator<Item = Series>) {
         let mut all = all.into_iter().peekable();
         if !self.part.has(name) || all.peek().is_none() {

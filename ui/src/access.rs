@@ -6,13 +6,13 @@ use http::{HeaderMap, HeaderName, Method, StatusCode};
 use rswarm_proto::secret::{base36, random};
 use std::sync::{Mutex, PoisonError};
 
-/// The digits of a secret of 16 bytes.
+/// The number of base-36 digits in a 16-byte secret.
 const DIGITS: usize = 25;
 
 /// The secrets of one web UI session.
 #[derive(Debug)]
 pub(super) struct Access {
-    /// The name of the cookie. Browsers do not keep cookies apart by port.
+    /// The cookie's name. Browsers do not isolate cookies by port.
     cookie: String,
     /// Its value.
     session_secret: String,

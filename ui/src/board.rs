@@ -1,5 +1,5 @@
-//! The objects that the page shows, as JSON, each with the version of the board at which it last changed. A page that
-//! was away gets exactly the objects that it missed, however long it took.
+//! The objects that the web UI shows, as JSON, each with the board version at which it last changed. A page that
+//! reconnects receives exactly the objects that it missed, however long it was disconnected.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,7 +27,7 @@ pub(super) struct Board {
 /// The last version that a page has seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Cursor {
-    /// Differs between runs of the command, because their numbers begin anew.
+    /// Distinguishes runs of the command, because version numbers restart with each run.
     run: u64,
     number: u64,
 }
@@ -86,9 +86,9 @@ impl Board {
         is_changed
     }
 
-    /// The message that brings a page from the version that it has seen to the present one. The message replaces all
-    /// objects if the page has seen none, or if it is not known what it has missed. Only the last event of a long message
-    /// has the version, so that a page that got a part of them asks again.
+    /// The message that updates a page from the version it has seen to the current one. It replaces all objects if the
+    /// page has seen no version, or if the delta is unknown. Only the last event of a long message carries the version,
+    /// so a page that received only part of it requests it again.
     pub(super) fn message(&self, seen: Option<Cursor>) -> String {
         let is_known = |seen: &Cursor| {
             seen.run == self.version.run && (self.forgotten..=self.version.number).contains(&seen.number)

@@ -17,7 +17,7 @@ use rswarm_proto::v1::planned_request::What;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-/// The name of the text from the page, for messages.
+/// The file name used in messages for the submitted text.
 const FILE: &str = "compose.yaml";
 
 /// A stack as the page sends it.
@@ -34,7 +34,7 @@ struct Chosen {
     plan: String,
 }
 
-/// A remark about a line of the text.
+/// A diagnostic for a line of the file.
 #[derive(Debug, PartialEq, Serialize)]
 struct Diagnostic {
     line: usize,
@@ -77,7 +77,7 @@ pub(super) async fn apply(mut client: Client, body: &[u8]) -> Result<Reply, Http
     Ok(reply::json(to_json(&json!({ "objects": lines, "warnings": set.warnings }))))
 }
 
-/// The objects that the text declares. The page has one file, so those that it refers to are missing.
+/// The objects that the text declares. The web UI submits a single file, so any files it references are missing.
 fn declared(name: &str, text: String) -> Result<Declared, HttpError> {
     let options = Options { files: vec![FILE.to_owned()], name: Some(name.to_owned()), ..Options::default() };
     let mut files = Files::default();

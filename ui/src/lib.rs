@@ -82,8 +82,8 @@ impl Ui {
     }
 }
 
-/// The command that makes the port reachable on the other side of an SSH connection. `connection` has the addresses and
-/// ports of client and server.
+/// The SSH command that forwards the port to the client. `connection` is the value of `SSH_CONNECTION`: the addresses
+/// and ports of the client and the server.
 fn tunnel(connection: &str, port: u16) -> Option<String> {
     let server = connection.split_whitespace().nth(2)?;
     Some(format!(
@@ -92,7 +92,7 @@ fn tunnel(connection: &str, port: u16) -> Option<String> {
     ))
 }
 
-/// Whether a browser could be shown. Browsers refuse to start as root.
+/// Whether a graphical browser can be launched. Browsers do not start as root.
 fn has_display() -> bool {
     let is_set = |name: &str| env::var_os(name).is_some_and(|value| !value.is_empty());
     !nix::unistd::Uid::effective().is_root() && (is_set("DISPLAY") || is_set("WAYLAND_DISPLAY"))
@@ -106,7 +106,7 @@ fn open(address: &str) {
     drop(browser.spawn());
 }
 
-/// The value as JSON. The types of the page have only text as keys, so they all have a form in JSON.
+/// Serializes a value as JSON. The web UI's types only have string keys, so this does not fail.
 fn to_json(value: &impl Serialize) -> String {
     serde_json::to_string(value).unwrap_or_else(|_| "null".into())
 }

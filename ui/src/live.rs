@@ -11,14 +11,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tokio::sync::{Notify, watch};
 
-/// The board, and the signals between those that fill it and those that read it.
+/// The board, and the notifications between its writers and readers.
 #[derive(Debug)]
 pub(super) struct Live {
     board: Mutex<Board>,
     events: Events,
     /// Sent after each change of the board. Its receivers are the open pages.
     changed: watch::Sender<()>,
-    /// Another page was opened.
+    /// Notified when a page is opened.
     opened: Notify,
 }
 
@@ -39,8 +39,8 @@ impl Live {
         changes
     }
 
-    /// The message that brings a page from the version that it has seen to the present one, which is returned too;
-    /// `None` if the page has that already.
+    /// Returns the current version, and the message that updates a page to it from `seen`; `None` if the page is up to
+    /// date.
     pub(super) fn message(&self, seen: Option<Cursor>) -> Option<(Cursor, String)> {
         let board = lock(&self.board);
         let version = board.version();
@@ -81,7 +81,7 @@ fn objects(snapshot: &Snapshot) -> Objects {
     objects.extend(snapshot.nodes.iter().map(|(id, node)| (format!("node/{id}"), to_json(node))));
     objects.extend(snapshot.services.iter().map(|(id, service)| (format!("service/{id}"), to_json(service))));
     objects.extend(snapshot.tasks.iter().map(|(id, task)| (format!("task/{id}"), to_json(task))));
-    // Their keys sort as the events do.
+    // The keys sort in event order.
     let key = |(index, position): &EventPosition| format!("event/{index:012}.{position:04}");
     objects.extend(snapshot.events.iter().map(|(at, event)| (key(at), to_json(event))));
     objects

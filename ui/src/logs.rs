@@ -63,7 +63,7 @@ fn line(line: Result<pb::LogLine, Status>) -> String {
         Ok(line) => return note(&line.note),
         Err(status) => return note(&refused(&status).to_string()),
     };
-    // Milliseconds with a fraction: JavaScript has no numbers that are exact enough for nanoseconds.
+    // Fractional milliseconds, because JavaScript numbers are not precise enough for nanoseconds.
     let at_ms = (line.at_ns / 1_000) as f64 / 1e3;
     let kind = if line.stderr { "err" } else { "out" };
     let text = String::from_utf8_lossy(&line.line);

@@ -13,7 +13,7 @@ pub(super) fn is_trusted(peer: SocketAddrV4) -> bool {
     owner.is_some_and(|owner| owner == 0 || ours().contains(&Some(owner)))
 }
 
-/// The ids of the user who started this command, also if that user has become another one since.
+/// The UIDs of the user who started this command, including the original one if they have switched users.
 fn ours() -> [Option<u32>; 3] {
     let number = |text: String| text.trim().parse::<u32>().ok();
     [
@@ -23,10 +23,10 @@ fn ours() -> [Option<u32>; 3] {
     ]
 }
 
-/// The user id of the connection that begins at `from`. Each row has a number, both addresses, five other columns, and
-/// the user id.
+/// The UID that owns the connection with local address `from`. Each row has an index, both addresses, five other
+/// columns, and the UID.
 fn owner(table: &str, from: SocketAddrV4) -> Option<u32> {
-    // The kernel writes the four bytes as one number, and for IPv6 others before them.
+    // The kernel prints the four bytes as one number. The IPv6 table has more digits before them.
     let from = format!("{:08X}:{:04X}", u32::from_ne_bytes(from.ip().octets()), from.port());
     table.lines().skip(1).find_map(|row| {
         let mut columns = row.split_whitespace().skip(1);

@@ -33,7 +33,7 @@ pub(super) fn file(path: &str) -> Option<Reply> {
 mod tests {
     use super::*;
 
-    /// The most bytes that a browser loads before it shows the first screen.
+    /// The maximum number of bytes that a browser loads before it shows the first screen.
     const FIRST_SCREEN_BYTES_MAX: usize = 60 << 10;
 
     #[test]

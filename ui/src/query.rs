@@ -3,7 +3,7 @@
 use super::error::HttpError;
 use std::str::FromStr;
 
-/// Names with values. The page sends only ids and numbers, so nothing is encoded.
+/// A query string. The web UI only sends IDs and numbers, so nothing is percent-encoded.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Query<'a>(pub(super) &'a str);
 

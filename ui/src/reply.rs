@@ -14,7 +14,7 @@ use std::io;
 
 pub(super) type Reply = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
-/// The page runs nothing but its own files, and no other page can show it in a frame.
+/// The Content Security Policy: the web UI only runs its own files, and cannot be framed.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 

@@ -19,7 +19,7 @@ use rswarm_proto::v1 as pb;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// The largest request of the page, in bytes.
+/// The maximum size of a request body, in bytes.
 const BODY_BYTES_MAX: usize = 8 << 20;
 
 /// The state that handlers share.
@@ -56,7 +56,7 @@ impl Site {
         match (head.method.as_str(), head.uri.path()) {
             ("GET", "/session") => Ok(reply::done()),
             ("GET", "/changes") => {
-                // A browser that connects again by itself repeats the id of the last message.
+                // A browser that reconnects automatically sends the ID of the last event.
                 let again = head.headers.get("last-event-id").and_then(|id| id.to_str().ok());
                 let seen = again.or_else(|| query.all("after").next());
                 let seen = seen.and_then(|seen| seen.parse::<Cursor>().ok());

@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 const CONNECTIONS_MAX: usize = 256;
 /// The time limit for receiving the request headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// The pause after a connection that could not be accepted, such as when there are too many open files.
+/// The delay after `accept` fails, for example because there are too many open files.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -89,7 +89,7 @@ mod tests {
     use std::net::Ipv4Addr;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-    /// A server without a daemon, with its port and the word of its address.
+    /// Starts a server without a daemon, and returns its port and one-time token.
     async fn serve() -> (u16, String, JoinSet<Result<()>>) {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
         let port = listener.local_addr().expect("it listens").port();
@@ -102,7 +102,7 @@ mod tests {
         (port, word, running)
     }
 
-    /// The answer to a request, up to its end or to `until`.
+    /// Returns the response to a request, read to its end or up to `until`.
     async fn ask(port: u16, line: &str, headers: &str, body: &str, until: &str) -> String {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.expect("it listens");
         let length = body.len();
@@ -138,7 +138,7 @@ mod tests {
         assert_eq!(status(&ask(port, "GET /session", &cookie, "", "").await), "204");
         assert_eq!(status(&ask(port, "GET /nothing", &cookie, "", "").await), "404");
 
-        // Without a daemon, the page says so instead of staying empty.
+        // Without a daemon, the web UI shows an error instead of staying empty.
         let changes = ask(port, "GET /changes", &cookie, "", "\"trouble\":\"").await;
         assert!(changes.contains("event: "), "{changes}");
     }

@@ -102,7 +102,7 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
-    /// The request for `path` that a server gets, and what becomes of its answer.
+    /// Returns the request that a server receives for `path`, and the client's result for the server's `response`.
     async fn exchanged(path: &str, response: Vec<u8>) -> (String, Result<Response<Bytes>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("an address").port();

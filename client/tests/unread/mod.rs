@@ -1,4 +1,4 @@
-//! A program may leave streams unread, and go on with other calls. Each kind of connection is checked with this.
+//! Checks, for each kind of connection, that unread streams do not block other calls.
 
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::event_log_client::EventLogClient;
@@ -12,11 +12,11 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::{Channel, Server};
 use tonic::{Request, Response, Status, Streaming};
 
-/// Streams that fill the window that a connection has by default.
+/// Enough streams to fill a connection's default flow-control window.
 const UNREAD: usize = 8;
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A server of large events: four, or as many as are read.
+/// A server that streams large events: either four, or as many as the client reads.
 struct Events;
 
 #[tonic::async_trait]
@@ -39,7 +39,7 @@ async fn events(client: &mut EventLogClient<Channel>, follow: bool) -> Streaming
     client.events(request).await.expect("the server answers").into_inner()
 }
 
-/// Leaves streams unread on the connection that `connect` makes, and expects answers to other calls.
+/// Leaves streams unread on the connection from `connect`, and checks that other calls still get responses.
 pub async fn check<F: Future<Output = EventLogClient<Channel>>>(connect: impl FnOnce(PathBuf) -> F) {
     let dir = tempfile::tempdir().expect("a directory");
     let socket = dir.path().join("s");

@@ -12,7 +12,7 @@ use rswarm_proto::v1::Health;
 use rswarm_proto::v1::container::State;
 use serde_json::{Map, Value as Json, json};
 
-/// Docker's text for a time that has not come.
+/// The zero time, which Docker reports for unset timestamps.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
 pub(crate) async fn inspect(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
@@ -20,8 +20,8 @@ pub(crate) async fn inspect(api: &Api, call: &Call, name: &str) -> Result<Reply,
     let request =
         pb::ListContainersRequest { sizes: call.flag("size"), health_logs: true, ..Default::default() };
     let containers = Containers::request(&mut client, request).await?;
-    // `docker inspect TASK` asks for a container first, and must go on to the task. But the default hostname is the task's
-    // ID, and tools such as Portainer's agent look up their own container by it.
+    // `docker inspect TASK` tries containers first, and must fall through to the task. But the default hostname is the
+    // task ID, and tools such as Portainer's agent use it to look up their own container.
     let container = match api.own_task.as_deref() {
         Some(own) if own.starts_with(name) => containers.find(name)?,
         _ => containers.find_by(name, |container| vec![container.id.clone()])?,

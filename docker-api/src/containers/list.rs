@@ -35,7 +35,7 @@ pub(crate) async fn list(api: &Api, call: &Call) -> Result<Reply, Failure> {
     filters.check("health", &["starting", "healthy", "unhealthy", "none"])?;
     let (names, is_task) = (filters.names()?, filters.boolean("is-task")?);
     let limit = call.query("limit").parse::<usize>().ok().filter(|limit| *limit > 0);
-    // A client that asks for a status or for the last containers means ended ones too.
+    // A status filter or a limit implies that exited containers are included.
     let includes_exited = ["exited", "status"].iter().any(|name| !filters.values(name).is_empty());
     let all = call.flag("all") || limit.is_some() || includes_exited;
     let mut client = api.client().await?;
@@ -107,7 +107,7 @@ fn is_image(image: &str, name: &str) -> bool {
     image.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '@']))
 }
 
-/// Docker's word for a container's health.
+/// Docker's name for a health status.
 pub(super) fn health_word(health: Health) -> &'static str {
     match health {
         Health::Unspecified | Health::Unchecked => "none",

@@ -34,7 +34,7 @@ pub(crate) async fn logs(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     let request = pb::TaskLogsRequest {
         task_id: container.state.task.clone(),
         follow: call.flag("follow"),
-        // `all`, or nothing, is no number.
+        // `all` and an empty value do not parse as numbers, and select all lines.
         tail: call.query("tail").parse().unwrap_or(-1),
         since_ms: moment(call.query("since"))?,
         until_ms: moment(call.query("until"))?,
@@ -52,7 +52,7 @@ async fn send_lines(
     form: LineFormat,
     sender: mpsc::Sender<io::Result<Bytes>>,
 ) {
-    // Whether the last line of each stream goes on in the next one.
+    // Whether the last line of each stream was partial.
     let mut goes_on = [false; 2];
     loop {
         let line = tokio::select! {

@@ -55,7 +55,7 @@ impl StatsSource {
         Ok(Sample { at_ms: now_ms(), usage })
     }
 
-    /// Sends measurements until the container ends, or until the client disconnects.
+    /// Sends samples until the container exits or the client disconnects.
     async fn follow(mut self, mut before: Sample, sender: mpsc::Sender<io::Result<Bytes>>) {
         loop {
             tokio::select! {

@@ -44,7 +44,7 @@ pub(crate) struct Containers {
     pub(crate) hostname: String,
 }
 
-/// An image, as far as its containers depend on it.
+/// The image details needed to render a container.
 pub(crate) struct Image {
     id: String,
     /// The settings for the container's process.
@@ -73,7 +73,7 @@ impl Containers {
         })
     }
 
-    /// The container that `text` names. The name of a task is that of its last container.
+    /// Finds the container that `text` names. A task's name refers to its most recent container.
     pub(crate) fn find(&self, text: &str) -> Result<&Container, Failure> {
         self.find_by(text, |container| vec![container.id.clone(), container.state.task.clone()])
     }
@@ -110,7 +110,7 @@ impl Containers {
         let mut images = BTreeMap::new();
         for name in names {
             let request = pb::InspectImagesRequest { names: vec![name.clone()] };
-            // An ended container's image may have been removed.
+            // An exited container's image may have been removed.
             let Ok(response) = client.local.inspect_images(request).await else { continue };
             let Some(details) = response.into_inner().images.pop() else { continue };
             let config: Json = serde_json::from_slice(&details.config).unwrap_or_default();
@@ -183,7 +183,7 @@ pub(crate) async fn stop(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     let default = container.spec().map_or(GRACE, |spec| spec.stop_grace);
     let grace = match call.query("t") {
         "" => default,
-        // As in Docker, a negative number waits for as long as it takes.
+        // As in Docker, a negative timeout waits indefinitely.
         text if text.starts_with('-') => Duration::from_secs(u32::MAX.into()),
         text => {
             let seconds =
@@ -208,7 +208,7 @@ pub(crate) fn prune() -> Reply {
     Reply::json(&json!({ "ContainersDeleted": [], "SpaceReclaimed": 0 }))
 }
 
-/// Refuses requests for containers that would belong to no service.
+/// Rejects requests for standalone containers.
 pub(crate) fn refuse() -> Result<Reply, Failure> {
     Err(Failure::unsupported(
         "containers on rswarm belong to services: run one with `rswarm run`, or a compose file with `rswarm up`",

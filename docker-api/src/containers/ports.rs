@@ -1,16 +1,16 @@
-//! The ports of a container: those that its image names, and those that its service publishes.
+//! A container's ports: those that its image exposes, and those that its service publishes.
 
 use super::{Container, Image};
 use rswarm_proto::v1 as pb;
 use serde_json::{Map, Value as Json, json};
 use std::collections::BTreeMap;
 
-/// The ports of a container with their protocols, each with the ports of this machine that lead there.
+/// A container's ports and protocols, each with its host port bindings.
 ///
-/// A port in ingress mode leads to any container of the service. As in Docker, it belongs to none of them.
+/// An ingress port routes to any container of the service, so, as in Docker, it is listed for none of them.
 pub(super) struct Ports(BTreeMap<(u32, String), Vec<Binding>>);
 
-/// An address and a port of this machine.
+/// A host address and port.
 type Binding = (String, u32);
 
 impl Ports {
@@ -18,7 +18,7 @@ impl Ports {
         Self::exposed(container, image.filter(|_| container.runs()))
     }
 
-    /// The ports of a container, with those of its image even if it does not run.
+    /// A container's ports, including those that its image exposes even if it is not running.
     pub(super) fn exposed(container: &Container, image: Option<&Image>) -> Self {
         let mut ports: BTreeMap<(u32, String), Vec<Binding>> = BTreeMap::new();
         let exposed = image.and_then(|image| image.config["ExposedPorts"].as_object());
@@ -45,12 +45,12 @@ impl Ports {
         )
     }
 
-    /// Whether one of the ports passes the filter `expose`.
+    /// Whether any port matches the `expose` filter.
     pub(super) fn includes(&self, wanted: &str) -> bool {
         self.0.keys().any(|(port, protocol)| includes(wanted, *port, protocol))
     }
 
-    /// The ports in a list of containers.
+    /// The ports as shown in the container list.
     pub(super) fn listed(&self) -> Json {
         let mut all = Vec::new();
         for ((target, protocol), published) in &self.0 {
@@ -69,7 +69,7 @@ impl Ports {
         Json::Array(all)
     }
 
-    /// The ports in the details of a container, by names such as `80/tcp`.
+    /// The ports as shown by `inspect`, keyed by names such as `80/tcp`.
     pub(super) fn by_name(&self) -> Json {
         let port = |((target, protocol), published): (&(u32, String), &Vec<Binding>)| {
             let binding =
@@ -85,8 +85,7 @@ fn protocol(port: &pb::PublishedPort) -> &'static str {
     if port.protocol() == pb::Protocol::Udp { "udp" } else { "tcp" }
 }
 
-/// Whether a container passes the filter `publish`: a port of this machine that leads there, such as `80`, `53/udp` or
-/// `8000-8080/tcp`.
+/// Whether a container matches the `publish` filter, which names host ports such as `80`, `53/udp` or `8000-8080/tcp`.
 pub(super) fn is_published(container: &Container, wanted: &str) -> bool {
     let leads_here = |port: &pb::PublishedPort| {
         port.mode() == pb::PortMode::Host && includes(wanted, port.published, protocol(port))

@@ -1,4 +1,4 @@
-//! `docker top`. Docker passes `ps_args` to the machine's `ps`; these are its usual forms, without that program.
+//! `docker top`. Docker passes `ps_args` to the host's `ps`; this module emulates the common forms without running it.
 
 use super::Containers;
 use crate::moment::now_ms;

@@ -19,7 +19,7 @@ pub(super) struct View<'a> {
     pub(super) images: &'a BTreeMap<String, Image>,
 }
 
-/// A container's program: what Docker calls the entrypoint, and the arguments.
+/// A container's entrypoint and arguments.
 pub(super) struct Command {
     pub(super) entrypoint: Vec<String>,
     pub(super) args: Vec<String>,
@@ -95,7 +95,7 @@ impl View<'_> {
         spec.mounts.iter().map(|mount| mounted(mount, &placeholders)).collect()
     }
 
-    /// The container's variables: those of its image, then those of its spec.
+    /// The container's environment variables: the image's, followed by the spec's.
     pub(super) fn env(&self, container: &Container) -> Vec<String> {
         let image = self.image(container).map(|image| texts(&image.config["Env"])).unwrap_or_default();
         let Some((task, spec)) = container.task.as_ref().zip(container.spec()) else { return image };
@@ -112,7 +112,7 @@ impl View<'_> {
     }
 }
 
-/// A program and its arguments as Docker lists them: an argument with spaces is in quotes.
+/// Formats a command line as Docker lists it, quoting arguments that contain spaces.
 fn line(args: &[String]) -> String {
     let quoted = |(at, word): (usize, &String)| {
         if at > 0 && word.contains(' ') { format!("'{word}'") } else { word.clone() }
@@ -148,7 +148,7 @@ fn mounted(mount: &Mount, placeholders: &Placeholders<'_>) -> Json {
     rendered
 }
 
-/// The texts of a list; none if it is null.
+/// The strings in a JSON array; empty for null.
 pub(super) fn texts(list: &Json) -> Vec<String> {
     list.as_array().into_iter().flatten().filter_map(Json::as_str).map(str::to_owned).collect()
 }
@@ -160,13 +160,13 @@ pub(super) trait ContainerView {
 
     fn network_mode(&self) -> &'static str;
 
-    /// Docker's word for the container's state.
+    /// Docker's name for the container's state.
     fn status_word(&self) -> &'static str;
 
     /// The container's state as `docker ps` prints it.
     fn status_text(&self, now_ms: u64) -> String;
 
-    /// The program by Docker's rule: a command in the spec replaces the image's entrypoint and arguments.
+    /// The effective command. As in Docker, a command in the spec replaces the image's entrypoint and arguments.
     fn command(&self, image: Option<&Image>) -> Command;
 }
 

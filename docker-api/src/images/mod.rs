@@ -118,7 +118,7 @@ pub(crate) async fn prune(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &["dangling", "label", "label!", "until"])?;
     let request = pb::PruneImagesRequest {
         all: filters.boolean("dangling")? == Some(false),
-        // The daemon takes 0 for no limit.
+        // The daemon treats 0 as no limit.
         before_ms: filters.until_ms()?.map_or(0, |until_ms| until_ms.max(1)),
         labels: filters.values("label").to_vec(),
         excluded_labels: filters.values("label!").to_vec(),
@@ -134,19 +134,19 @@ pub(crate) fn build() -> Result<Reply, Failure> {
     Err(Failure::unsupported(NO_BUILDS))
 }
 
-/// Removes nothing: there are no builds. `docker system prune` asks for this after all else.
+/// Removes nothing, because there is no build cache. `docker system prune` calls this last.
 pub(crate) fn prune_builds() -> Reply {
     Reply::json(&json!({ "CachesDeleted": [], "SpaceReclaimed": 0 }))
 }
 
-/// The digest that an image's name stands for, and the image's platforms. The docker command asks for them when it
-/// creates a service. It adds an empty digest to no name, so that each node runs its own built-in image.
+/// Resolves an image name to its digest and platforms, which the Docker CLI requests when it creates a service. The CLI
+/// does not pin a name to an empty digest, so each node runs its own built-in image.
 pub(crate) async fn distribution(api: &Api, name: &str) -> Result<Reply, Failure> {
     let request = pb::LookUpRequest { name: name.to_owned() };
     let mut client = api.client().await?;
     let response = match client.insight.look_up_image(request.clone()).await {
         Ok(response) => response.into_inner(),
-        // Workers, and managers without a leader, ask the registry by themselves.
+        // Workers, and managers without a leader, query the registry directly.
         Err(_) => client.registries.look_up(request).await?.into_inner(),
     };
     if !response.why.is_empty() {

@@ -1,4 +1,4 @@
-//! Images from and to registries and archives.
+//! Pulls, pushes, loads and saves images.
 
 use super::view::repository_and_tag;
 use super::{NO_BUILDS, named};
@@ -52,7 +52,7 @@ fn credentials(call: &Call) -> Result<Bytes, Failure> {
     Ok(credentials.map(|json| json.to_string().into()).unwrap_or_default())
 }
 
-/// Sends the steps of a transfer as they come, one object a line.
+/// Streams a transfer's progress as newline-delimited JSON.
 fn follow(first: Json, mut steps: Streaming<pb::ImageProgress>, last: FinalLines) -> Reply {
     let (sender, receiver) = mpsc::channel::<io::Result<Bytes>>(CHANNEL_CAPACITY);
     tokio::spawn(async move {
@@ -77,7 +77,7 @@ fn follow(first: Json, mut steps: Streaming<pb::ImageProgress>, last: FinalLines
     Reply::stream("application/json", receiver)
 }
 
-/// The lines for a step, and whether it is the last.
+/// The lines for a progress update, and whether it is the last one.
 fn progress_lines(step: Result<Option<pb::ImageProgress>, Status>, last: FinalLines) -> (Vec<Json>, bool) {
     match step {
         Ok(Some(step)) if !step.digest.is_empty() => (last(&step), true),
@@ -109,7 +109,7 @@ pub(crate) async fn load(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
         Ok::<(), Failure>(())
     });
     let loaded = api.client().await?.local.load_image(ReceiverStream::new(chunks)).await;
-    // An error of the client comes first, because the daemon only saw the archive end early.
+    // A client-side error takes precedence, because the daemon only saw a truncated archive.
     if let Ok(Err(failure)) = feeder.await {
         return Err(failure);
     }
@@ -130,7 +130,7 @@ pub(crate) async fn load(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
 
 pub(crate) async fn save(api: &Api, names: Vec<String>) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
-    // Clients cannot be told of a missing image, or of one that is not sent, once the archive has begun.
+    // Check first: once the archive has started, a missing or unexportable image can no longer be reported.
     super::details(&mut client, names.clone()).await?;
     let mut chunks = client.local.save_images(pb::SaveImagesRequest { names }).await?.into_inner();
     let first = chunks.message().await?;

@@ -13,7 +13,7 @@ pub(crate) struct Image {
 
 impl From<pb::ImageDetails> for Image {
     fn from(details: pb::ImageDetails) -> Self {
-        // Fields of a damaged configuration are empty.
+        // A corrupt configuration is treated as empty.
         let config = serde_json::from_slice(&details.config).unwrap_or_default();
         Self { details, config }
     }
@@ -77,7 +77,7 @@ impl Image {
         })
     }
 
-    /// The steps by which the image was made, the latest first.
+    /// The image's build history, newest first.
     pub(super) fn history(&self) -> Json {
         let mut sizes = self.details.layers.iter().map(|layer| layer.size_bytes);
         let steps = self.config["history"].as_array().into_iter().flatten();
@@ -96,7 +96,7 @@ impl Image {
             })
             .collect();
         rendered.reverse();
-        // Only the result of the last step still has an id and names.
+        // Only the final step's image has an ID and tags.
         if let Some(last) = rendered.first_mut() {
             last["Id"] = json!(self.id());
             last["Tags"] = json!(self.references());
@@ -105,7 +105,7 @@ impl Image {
     }
 }
 
-/// An image for a client that speaks this version of the API: older ones read its size from a second field.
+/// Adapts an image to the client's API version: older clients read the size from `VirtualSize`.
 pub(crate) fn for_version(mut rendered: Json, version: (u32, u32)) -> Json {
     if version < (1, 44) {
         rendered["VirtualSize"] = rendered["Size"].clone();
@@ -113,7 +113,7 @@ pub(crate) fn for_version(mut rendered: Json, version: (u32, u32)) -> Json {
     rendered
 }
 
-/// The space that the layers of these images take together.
+/// The total size of these images' layers, counting shared layers once.
 pub(crate) fn layers_bytes<'a>(images: impl IntoIterator<Item = &'a Image>) -> u64 {
     let layers = images.into_iter().flat_map(|image| &image.details.layers);
     let sizes: BTreeMap<&str, u64> = layers.map(|layer| (layer.diff_id.as_str(), layer.size_bytes)).collect();

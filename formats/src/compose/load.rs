@@ -31,18 +31,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// Reads and merges the files that `options` name, with those to which they refer. The names of the latter
-/// are relative to the folder of the first file.
+/// Reads and merges the files in `options` and the files that they reference. Referenced paths are relative to the
+/// directory of the first file.
 pub fn load(files: &Files, options: &Options) -> Loading {
     Loader::new(files).load(options)
 }
 
-/// As [`load`], but all texts stay as they are written, with the names of their variables.
+/// Like [`load`], but without interpolating variables.
 pub fn load_unresolved(files: &Files, options: &Options) -> Loading {
     Loader { resolves: false, ..Loader::new(files) }.load(options)
 }
 
-/// The state of a loading.
+/// The state of a load in progress.
 struct Loader<'a> {
     files: &'a Files,
     /// Whether variables are replaced by their values.
@@ -54,13 +54,13 @@ struct Loader<'a> {
     used: Used,
     marks: Marks,
     budget: Budget,
-    /// The files from which services are taken, by the number of the scope and the name.
+    /// The cached files that `extends` refers to, by scope number and file name.
     sources: BTreeMap<(usize, String), Option<Rc<Node>>>,
     /// The number of scopes so far.
     scopes: usize,
 }
 
-/// The surroundings of a file: those of the project, or of an included one.
+/// The context of a file: that of the main project, or of an included one.
 struct Scope {
     number: usize,
     /// The folder to which the paths in the file are relative.
@@ -138,8 +138,8 @@ impl<'a> Loader<'a> {
         documents.try_fold(first, |base, over| self.merged(base, over, &[]))
     }
 
-    /// The documents of one file, with the values of its variables, if the file is there and can be read. `from`
-    /// is the place that names the file.
+    /// The interpolated documents of one file, if it exists and can be parsed. `from` is the location that
+    /// references the file.
     fn documents(&mut self, name: &str, folder: &str, scope: &Scope, from: &At) -> Option<Vec<Node>> {
         let files = self.files;
         let Some(bytes) = files.contents.get(name) else {
@@ -212,7 +212,7 @@ impl<'a> Loader<'a> {
         are_mappings
     }
 
-    /// Replaces the variables in all texts.
+    /// Interpolates variables in all strings.
     fn interpolate(&mut self, node: &mut Node, path: &mut Vec<Step>, variables: &BTreeMap<String, String>) {
         match &mut node.value {
             Value::Null => {}
@@ -290,7 +290,7 @@ impl<'a> Loader<'a> {
     }
 
     fn remark_at(&mut self, at: &At, place: FieldPath, outcome: Outcome, text: String) {
-        // An anchor brings the same text to many places.
+        // An anchor can repeat the same text in many places, so report it only once.
         if self.reported.insert((at.file.clone(), at.line, text.clone())) {
             self.diagnostics.push(Diagnostic {
                 file: at.file.to_string(),
@@ -308,7 +308,7 @@ fn start(file: &str) -> At {
     At { file: file.into(), line: 1, column: 1 }
 }
 
-/// Takes a key with its value out of a mapping.
+/// Removes a key from a mapping and returns its value.
 fn take(node: &mut Node, key: &str) -> Option<Node> {
     let Value::Map(entries) = &mut node.value else { return None };
     let index = entries.iter().position(|(name, _)| name.name == key)?;

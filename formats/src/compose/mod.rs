@@ -1,4 +1,4 @@
-//! Compose files: the [specification](https://compose-spec.io), and what `docker stack deploy` makes of its keys.
+//! Compose files, following the [specification](https://compose-spec.io) and the behavior of `docker stack deploy`.
 
 mod declare;
 pub mod load;
@@ -10,16 +10,16 @@ use crate::files::Diagnostic;
 use std::collections::{BTreeMap, BTreeSet};
 use tree::Node;
 
-/// The files to read, and the parts that are wanted.
+/// The files to read, and the profiles and services to enable.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     /// The names of the files, in the order in which they are merged.
     pub files: Vec<String>,
-    /// The name of the project, or of the stack; it wins over the one in the files.
+    /// The project or stack name, which overrides the one in the files.
     pub name: Option<String>,
-    /// The profiles whose services are wanted; `*` means all.
+    /// The active profiles; `*` means all.
     pub profiles: BTreeSet<String>,
-    /// The keys of services that the command names, whose profiles are wanted too.
+    /// The keys of the services named on the command line, whose profiles are also activated.
     pub services: BTreeSet<String>,
 }
 
@@ -34,7 +34,7 @@ pub struct Project {
     pub disabled: BTreeSet<String>,
     /// The variables that the files use, with their values.
     pub variables: BTreeMap<String, Option<String>>,
-    /// Remarks about the files.
+    /// The diagnostics for the files.
     pub diagnostics: Vec<Diagnostic>,
 }
 

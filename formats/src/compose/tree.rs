@@ -28,11 +28,11 @@ pub struct At {
 pub enum Value {
     /// `null`, `~`, or nothing.
     Null,
-    /// Any scalar, as its text stands in the file: `0440` stays `0440`.
+    /// Any scalar, exactly as written: `0440` stays `0440`.
     Text {
         /// The text, without quotes.
         text: String,
-        /// Whether quotes or a block make it a string whatever it looks like.
+        /// Whether it is a quoted or block scalar, and so always a string.
         quoted: bool,
     },
     /// A list.
@@ -56,7 +56,7 @@ impl Node {
         self.entries().iter().find(|(name, _)| name.name == key).map(|(_, value)| value)
     }
 
-    /// As [`Self::get`], for a change of the value.
+    /// The mutable version of [`Self::get`].
     pub fn get_mut(&mut self, key: &str) -> Option<&mut Self> {
         match &mut self.value {
             Value::Map(entries) => {

@@ -2,7 +2,7 @@
 
 use regex::{RegexSet, RegexSetBuilder};
 
-/// The labels by which Docker's tools recognise a task's container. `name` is the task's: `web.1`.
+/// The labels that Docker tools use to identify a task's container. `name` is the task name, such as `web.1`.
 pub fn swarm_labels(node: &str, service: &str, name: &str, task: &str) -> [(String, String); 6] {
     let service_name = name.rsplit_once('.').map_or(name, |(service, _)| service);
     let task_name = format!("{name}.{task}");

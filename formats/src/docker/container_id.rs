@@ -1,4 +1,4 @@
-//! The ids that Docker's clients see for containers: those of the tasks, in a form that the clients expect.
+//! Container IDs for Docker clients: task IDs, in the format that the clients expect.
 
 use rswarm_control::TaskId;
 
@@ -7,7 +7,7 @@ pub fn container_id(task: TaskId) -> String {
     format!("{:016x}", task.0).repeat(4)
 }
 
-/// The id of a task's container, for the text of the task's id; other texts stay as they are.
+/// Converts a task ID string to a container ID. Other strings are returned unchanged.
 pub fn of_text(task: &str) -> String {
     task.parse().map_or_else(|_| task.to_owned(), container_id)
 }

@@ -1,4 +1,4 @@
-//! The output for secrets and configs.
+//! Renders secrets and configs in Docker's JSON.
 
 use super::Keys as _;
 use super::value::{Struct, Value};
@@ -6,8 +6,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use rswarm_control::model::{Content, ContentVersion};
 
-/// A secret or a config, as `inspect` shows it. `bytes` are the current ones of a config; those of a secret are
-/// never shown.
+/// A secret or config, as `inspect` shows it. `bytes` is a config's current data; a secret's data is never shown.
 pub fn content(content: &Content, bytes: Option<&[u8]>) -> Value {
     let template = content.template.then(|| Struct::new("Driver").with("Name", "golang"));
     let spec = Struct::new("Spec")

@@ -1,5 +1,5 @@
-//! The keys that follow from the declarations of stored types (`control/src/declare.rs`), and the output for the
-//! types that many fields have. The functions that declarations name are in the modules of their subjects.
+//! The JSON keys generated from the declarations of stored types (`control/src/declare.rs`), and the rendering of
+//! common field types. The functions that declarations refer to are in the module for each object type.
 
 use super::health::readiness;
 use super::profile::*;
@@ -26,7 +26,7 @@ pub trait Keys {
     }
 }
 
-/// A type that declared fields have.
+/// A field type that can be rendered.
 pub(super) trait ToValue {
     fn shown(&self) -> Value;
 }
@@ -88,7 +88,7 @@ macro_rules! value {
 
 each_declared!(keys);
 
-/// Gives types their output.
+/// Implements `ToValue` for the given types.
 macro_rules! shown {
     ($($($type:ty),+ => |$value:ident| $shown:expr;)+) => {$($(
         impl $crate::docker::declared::ToValue for $type {

@@ -1,5 +1,5 @@
-//! Reads JSON objects key by key. Keys match in any case, as in Docker's engine. A key that is not taken is rejected,
-//! unless its value is empty: it would change something that the model does not have.
+//! Reads JSON objects key by key. Keys are case-insensitive, as in Docker Engine. A key that is not consumed is
+//! rejected unless its value is empty, because it would set something that the model does not support.
 
 use crate::named::Named;
 use crate::note::{FieldPath, Note, Rejection};
@@ -15,7 +15,7 @@ use std::time::Duration;
 /// As in Docker, null and an absent key mean the same; only [`Fields::kept`] distinguishes them.
 pub(super) struct Fields<'a> {
     place: FieldPath,
-    /// The keys as they were written, and their values, by the keys in lower case.
+    /// The original keys and their values, indexed by lowercase key.
     values: BTreeMap<String, (&'a str, &'a Json)>,
     /// The values that were taken, under their canonical keys.
     taken: Map<String, Json>,
@@ -25,7 +25,7 @@ pub(super) struct Fields<'a> {
 /// Further diagnostics of a kind are dropped, so that a bad request cannot cause a much longer response.
 const NOTES_MAX: usize = 100;
 
-/// The remarks of one reading.
+/// The diagnostics from parsing one object.
 #[derive(Default)]
 struct Diagnostics {
     refused: RefCell<Vec<Note>>,
@@ -33,7 +33,7 @@ struct Diagnostics {
     keeps_spelling: bool,
 }
 
-/// Reads a whole object. The result comes with the harmless remarks.
+/// Reads a whole object, and returns the result with any warnings.
 pub(super) fn read<T>(json: &Json, read: impl FnOnce(&mut Fields) -> T) -> Result<(T, Vec<Note>), Rejection> {
     run(json, Diagnostics::default(), read).map(|(value, _, notes)| (value, notes))
 }
@@ -58,7 +58,7 @@ fn run<T>(
     }
 }
 
-/// The value of a key in any case; null if there is none.
+/// Looks up a key case-insensitively; null if it is absent.
 pub fn field<'a>(object: &'a Json, key: &str) -> &'a Json {
     let mut values = object.as_object().into_iter().flatten();
     let found = values.find(|(name, value)| name.eq_ignore_ascii_case(key) && !value.is_null());
@@ -143,15 +143,15 @@ impl<'a> Fields<'a> {
         self.values.get(&key.to_ascii_lowercase()).is_some_and(|(_, value)| !value.is_null())
     }
 
-    /// Takes keys that do not say what is wanted.
+    /// Consumes and ignores keys that do not affect the desired state.
     pub(super) fn skip(&mut self, keys: &[&str]) {
         for key in keys {
             self.take(key, "", Some);
         }
     }
 
-    /// The value of a key that only rswarm has. Docker's clients drop such keys, so an absent one leaves the value
-    /// as it was before; null removes it.
+    /// Reads an rswarm-only key. Docker clients drop such keys, so an absent key keeps the previous value, and null
+    /// clears it.
     pub(super) fn kept<T: Clone>(
         &mut self,
         key: &str,
@@ -161,7 +161,7 @@ impl<'a> Fields<'a> {
         if self.values.contains_key(&key.to_ascii_lowercase()) { read(self, key) } else { before.clone() }
     }
 
-    /// Takes a value with a function that returns nothing for a wrong one.
+    /// Consumes a value using `read`, which returns `None` if it is invalid.
     fn take<T>(&mut self, key: &str, what: &str, read: impl FnOnce(&'a Json) -> Option<T>) -> Option<T> {
         let json = self.remove(key)?;
         self.record(key, json.clone());
@@ -172,12 +172,12 @@ impl<'a> Fields<'a> {
         value
     }
 
-    /// A text; nothing if it is empty.
+    /// A string; `None` if it is empty.
     pub(super) fn text(&mut self, key: &str) -> Option<String> {
         self.take(key, "a string", Json::as_str).filter(|text| !text.is_empty()).map(ToOwned::to_owned)
     }
 
-    /// A text that a function reads; nothing if it is empty.
+    /// Parses a string with `read`; `None` if it is empty.
     pub(super) fn parsed<T, E: ToString>(
         &mut self,
         key: &str,
@@ -187,7 +187,7 @@ impl<'a> Fields<'a> {
         read(&text).map_err(|error| self.refuse(key, error.to_string())).ok()
     }
 
-    /// A value of the model, by its name.
+    /// Parses an enum value of the model by name.
     pub(super) fn named<T: Named>(&mut self, key: &str) -> Option<T> {
         self.parsed(key, |text| {
             let found = T::ALL.iter().copied().find(|value| value.name().eq_ignore_ascii_case(text));
@@ -205,7 +205,7 @@ impl<'a> Fields<'a> {
         self.take(key, "true or false", Json::as_bool).unwrap_or_default()
     }
 
-    /// A whole number in the range of its type.
+    /// An integer that fits in `T`.
     pub(super) fn number<T: TryFrom<i128>>(&mut self, key: &str) -> Option<T> {
         self.take(key, "an integer in the allowed range", |json| {
             let number = json.as_i64().map(i128::from).or_else(|| json.as_u64().map(i128::from))?;
@@ -213,7 +213,7 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// A whole number; nothing if it is 0.
+    /// An integer; `None` if it is 0.
     pub(super) fn count<T: TryFrom<i128> + Default + PartialEq>(&mut self, key: &str) -> Option<T> {
         self.number(key).filter(|number| *number != T::default())
     }
@@ -222,7 +222,7 @@ impl<'a> Fields<'a> {
         self.number(key).map(Duration::from_nanos)
     }
 
-    /// A share from 0 to 1, in thousandths.
+    /// A ratio from 0 to 1, in thousandths.
     pub(super) fn share(&mut self, key: &str) -> Option<u16> {
         self.take(key, "a number from 0 to 1", |json| {
             json.as_number().and_then(|number| permille(&number.to_string()).ok())
@@ -233,7 +233,7 @@ impl<'a> Fields<'a> {
         self.each(key, |text| Ok::<_, String>(text.to_owned()))
     }
 
-    /// A list of texts that a function reads.
+    /// Parses a list of strings with `read`.
     pub(super) fn each<T, E: ToString>(&mut self, key: &str, read: impl Fn(&str) -> Result<T, E>) -> Vec<T> {
         let list = self.take(key, "a list", Json::as_array);
         let one = |(index, json): (usize, &Json)| {
@@ -261,7 +261,7 @@ impl<'a> Fields<'a> {
         is_on
     }
 
-    /// Texts under keys that users chose, such as labels.
+    /// A string map with user-defined keys, such as labels.
     pub(super) fn pairs(&mut self, key: &str) -> BTreeMap<String, String> {
         let object = self.take(key, "an object", Json::as_object);
         let one = |(name, json): (&String, &Json)| {
@@ -273,15 +273,14 @@ impl<'a> Fields<'a> {
         object.into_iter().flatten().filter_map(one).collect()
     }
 
-    /// An object. If it is absent, the function finds no keys.
+    /// Reads a nested object. If it is absent, `read` sees an empty one.
     pub(super) fn object<T>(&mut self, key: &str, read: impl FnOnce(&mut Fields<'a>) -> T) -> T {
         let (value, canonical) = within(self.place.key(key), self.remove(key), self.diagnostics, read);
         self.record(key, canonical);
         value
     }
 
-    /// A list of objects. The function also gets the position of each, and returns nothing for those without
-    /// meaning.
+    /// Reads a list of objects. `read` also receives each index, and returns `None` to skip an item.
     pub(super) fn objects<T>(
         &mut self,
         key: &str,
@@ -304,12 +303,12 @@ fn unknown(text: &str, all: &[&str]) -> String {
     format!("invalid value `{text}`; expected {}", all.join(" or "))
 }
 
-/// The beginning of a value, for a message.
+/// A truncated value, for an error message.
 fn shown(json: &Json) -> String {
     format!("`{}`", json.to_string().chars().take(80).collect::<String>())
 }
 
-/// Whether a value is what Docker's clients send for a setting that nobody has made.
+/// Whether a value is what Docker clients send for an unset field.
 fn is_empty(json: &Json) -> bool {
     match json {
         Json::Null | Json::Bool(false) => true,

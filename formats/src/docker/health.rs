@@ -27,7 +27,7 @@ fn words(probe: &Probe) -> Vec<String> {
     }
 }
 
-/// The test that words in this format describe.
+/// Parses a health check's `Test` array.
 pub fn parse_test(words: &[String]) -> Result<HealthTest, String> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let probe = match words[..] {

@@ -9,7 +9,7 @@ pub fn name(size: u64) -> String {
     }
 }
 
-/// The generic resource as which nodes offer pages of this size, and tasks reserve them.
+/// The name of the generic resource that nodes advertise, and tasks reserve, for pages of this size.
 pub fn kind(size: u64) -> String {
     format!("hugepages-{}", name(size))
 }

@@ -39,7 +39,7 @@ impl<'a> Lines<'a> {
         items
     }
 
-    /// The first byte of a place in the value at `at`, or of the last step to it that exists.
+    /// The offset of a field path within the value at `at`, or of its deepest existing ancestor.
     pub(super) fn find(&self, at: usize, place: &FieldPath) -> usize {
         place.0.iter().try_fold(at, |at, step| self.step(at, step).ok_or(at)).unwrap_or_else(|last| last)
     }
@@ -83,7 +83,7 @@ impl<'a> Lines<'a> {
         at
     }
 
-    /// The byte after the text in quotes at `at`.
+    /// The offset after the quoted string at `at`.
     fn quoted(&self, at: usize) -> usize {
         let mut next = at + 1;
         loop {

@@ -1,5 +1,5 @@
-//! Files that hold what `docker service inspect` and `docker network inspect` print, or the same commands of
-//! rswarm: lists of objects in JSON.
+//! Reads files that contain the output of `docker service inspect`, `docker network inspect` or their rswarm
+//! equivalents: JSON arrays of objects.
 
 use super::lines::Lines;
 use super::read::{self, Absent};
@@ -9,7 +9,7 @@ use rswarm_control::model::HOST_NETWORK;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 
-/// Reads the services and networks in all files. Variables have no meaning in them.
+/// Reads the services and networks in all files. Variables are not interpolated.
 pub fn lists(files: &Files) -> Declared {
     let mut declared = Declared::default();
     let mut names = BTreeMap::new();
@@ -51,7 +51,7 @@ pub fn lists(files: &Files) -> Declared {
     declared
 }
 
-/// The place of an object.
+/// The location of an object.
 struct Source<'a> {
     file: &'a str,
     lines: &'a Lines<'a>,
@@ -125,7 +125,7 @@ impl Source<'_> {
         }
     }
 
-    /// A remark about a place in the object.
+    /// Builds a diagnostic for a field of the object.
     fn found(&self, place: &FieldPath, outcome: Outcome, text: String) -> Diagnostic {
         let line = self.lines.line(self.lines.find(self.start, place));
         let steps: Vec<Step> = [&self.place.0[..], &place.0[..]].concat();

@@ -1,11 +1,11 @@
-//! The output for networks.
+//! Renders networks in Docker's JSON.
 
 use super::value::{Struct, Value};
 use rswarm_control::model::Network;
 use std::net::Ipv4Addr;
 
-/// An address on a network, as Docker's API writes it: with the length of the network's prefix. Clients refuse the
-/// whole answer without it.
+/// An address in CIDR notation, as Docker's API writes it. Clients reject the whole response if the prefix length is
+/// missing.
 pub fn address(at: Ipv4Addr, network: Option<&Network>) -> String {
     format!("{at}/{}", network.map_or(32, |network| network.subnet.prefix()))
 }

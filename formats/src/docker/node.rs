@@ -1,4 +1,4 @@
-//! The output for nodes.
+//! Renders nodes in Docker's JSON.
 
 use super::value::{Struct, Value};
 use super::{Keys as _, object};
@@ -6,17 +6,17 @@ use crate::named::Named as _;
 use rswarm_control::model::NodeStatus;
 use rswarm_control::model::{GenericResource, GenericResources, Node};
 
-/// The state of a manager, as the answering manager knows it.
+/// A manager's status, as seen by the manager that responds.
 #[derive(Clone, Copy, Debug)]
 pub struct Manager {
-    /// Whether the manager leads.
+    /// Whether the manager is the leader.
     pub leader: bool,
     /// Whether the manager can be reached.
     pub reachable: bool,
 }
 
-/// A node. `state` is the word for its status: clients of Docker know fewer than there are here. `root` is the root
-/// certificate that it trusts, or empty.
+/// Renders a node. `state` is the name of its status, since Docker clients know fewer statuses than rswarm has. `root`
+/// is the root certificate that it trusts, or empty.
 pub fn node(node: &Node, manager: Option<Manager>, state: &str, root: &str) -> Struct {
     let spec = Struct::new("NodeSpec")
         .with("Labels", &node.labels)
@@ -79,13 +79,13 @@ fn generic(stocks: &GenericResources) -> Vec<Struct> {
     stocks.iter().flat_map(stock).collect()
 }
 
-/// The host of an address with a port. Only there an IPv6 address has brackets.
+/// The host part of `host:port`, without the brackets around an IPv6 address.
 pub fn host(addr: &str) -> &str {
     let (host, _) = addr.rsplit_once(':').unwrap_or((addr, ""));
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
-/// Docker's word for a node's status.
+/// Docker's name for a node status.
 pub fn state(status: NodeStatus) -> &'static str {
     match status {
         NodeStatus::Unknown => "unknown",

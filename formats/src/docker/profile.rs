@@ -1,4 +1,4 @@
-//! The output for those options of containers and limits of tasks that Docker writes in another form.
+//! Renders the container options and task limits that Docker represents differently.
 
 use super::declared::{Keys as _, shown};
 use super::huge_pages;
@@ -70,7 +70,7 @@ pub(super) fn config_files(all: &[ContentFile]) -> Vec<Struct> {
     files(["ConfigID", "ConfigName"], all)
 }
 
-/// The files of one kind: Docker's keys, and the version and the effect of a new one.
+/// Renders secret or config references: Docker's keys, plus the version and the action to take when it changes.
 fn files([id, name]: [&'static str; 2], files: &[ContentFile]) -> Vec<Struct> {
     let file = |file: &ContentFile| {
         let target = Struct::new("ReferenceFileTarget")

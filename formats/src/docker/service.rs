@@ -1,4 +1,4 @@
-//! The output for services.
+//! Renders services in Docker's JSON.
 
 use super::declared::{Keys as _, ToValue, shown, version};
 use super::value::{Struct, Value};
@@ -15,7 +15,7 @@ pub fn service(service: &Service) -> Value {
     described(service, spec, |_, address| address.to_string()).into()
 }
 
-/// A service whose specs and virtual IPs two functions write.
+/// Renders a service, using the given functions for its specs and virtual IPs.
 pub fn described(
     service: &Service,
     spec: impl Fn(&ServiceSpec) -> Struct,

@@ -1,9 +1,9 @@
 //! Returns a service to Docker's clients as they wrote it.
 //!
-//! A request is compared with the JSON of the spec that it means, and each difference is stored with both values. A
-//! difference applies for as long as the spec still has the value that it was recorded for, so changes by other clients
-//! show through. What the cluster adds after the request (the default network, a digest, platforms and versions of
-//! secrets) cannot be compared in advance, and has flags of its own in [`Spelling`].
+//! A request is compared with the canonical JSON of the spec that it parses to, and each difference is stored with both
+//! values. A difference applies while the spec still has the value that it was recorded for, so changes by other
+//! clients stay visible. What the cluster adds after the request (the default network, a digest, platforms and secret
+//! versions) cannot be compared in advance, and has its own flags in [`Spelling`].
 
 use super::read::{self, Absent};
 use super::service::{described, sparse_spec, spec as full_spec};
@@ -102,9 +102,9 @@ pub fn let_job_complete(spec: &mut ServiceSpec) {
 pub struct View {
     /// The client asks for the defaults of settings that were omitted.
     pub with_defaults: bool,
-    /// The client knows networks outside of the task template.
+    /// The client supports the legacy `Networks` key outside the task template.
     pub with_legacy_networks: bool,
-    /// The network of services that name none.
+    /// The network for services that do not specify one.
     pub default_network: Option<NetworkId>,
 }
 
@@ -248,7 +248,7 @@ fn respell(spec: &ServiceSpec, differences: &str) -> Json {
     }
     let mut respelled = canonical.clone();
     differences.into_iter().for_each(|(path, _, sent)| set(&mut respelled, &path, sent));
-    // A value can depend on its neighbors, which another client may have changed.
+    // A value's meaning can depend on adjacent fields, which another client may have changed.
     let means = |json| meaning(json, Absent::Kept(spec));
     if means(&respelled).is_some_and(|meant| Some(meant) == means(&canonical)) {
         respelled

@@ -1,4 +1,4 @@
-//! The output for tasks.
+//! Renders tasks in Docker's JSON.
 
 use super::container_id::container_id;
 use super::network::{address, joined};
@@ -16,13 +16,13 @@ pub fn task(task: &Task, service: Option<&Service>, networks: &BTreeMap<NetworkI
     described(task, service, spec(task, service), networks, joined)
 }
 
-/// The spec of a task. Its service's endpoint has the names under which the task is known.
+/// Renders a task's spec. Its network aliases come from its service's endpoint.
 pub(super) fn spec(task: &Task, service: Option<&Service>) -> Struct {
     let usual = EndpointSpec::default();
     service::task(&task.spec, service.map_or(&usual, |service| &service.spec.endpoint))
 }
 
-/// A task with its spec, whose networks a function writes.
+/// Renders a task with the given spec, using the given function for its networks.
 pub(super) fn described(
     task: &Task,
     service: Option<&Service>,
@@ -56,7 +56,7 @@ pub(super) fn described(
         .into()
 }
 
-/// Docker's name for the state that the cluster wants. A task that has ended never runs again, even if no other task
+/// Docker's name for a task's desired state. A task in a terminal state never runs again, even if no other task
 /// replaces it.
 pub fn desired_state(task: &Task) -> &'static str {
     match task.desired {
@@ -69,7 +69,7 @@ pub fn desired_state(task: &Task) -> &'static str {
     }
 }
 
-/// Docker's name for the state that a task has.
+/// Docker's name for a task's observed state.
 pub fn state(observed: Observed) -> &'static str {
     match observed {
         Observed::Completed => "complete",
@@ -102,7 +102,7 @@ fn status(task: &Task, service: Option<&Service>) -> Struct {
         )
 }
 
-/// The task's error, or the reason why it waits.
+/// The task's error, or the reason why it is pending.
 fn error(task: &Task) -> String {
     match (task.status.error.as_str(), task.status.exit_code) {
         ("", _) if task.is_live() => task.note.clone(),
@@ -113,7 +113,7 @@ fn error(task: &Task) -> String {
     }
 }
 
-/// The generic resources of a task: those that it was given by name, and the number of the others.
+/// A task's generic resources: its named resources, and counts of the discrete ones.
 fn generic(task: &Task) -> Vec<Struct> {
     let resource = |form: &'static str, kind: &String, value: Value| {
         let amount = Struct::new(form).with("Kind", kind).with("Value", value);

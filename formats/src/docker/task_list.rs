@@ -1,4 +1,4 @@
-//! Lists of tasks. Thousands of tasks have few specs and networks in common, each of which is written once.
+//! Renders task lists. Thousands of tasks share a few specs and networks, so each of those is serialized only once.
 
 use super::network::joined;
 use super::task::{described, spec};

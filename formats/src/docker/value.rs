@@ -1,5 +1,5 @@
 //! Values with named fields, which templates and `--format json` print. A structure contains its empty fields
-//! too, so that a template can refer to them, and a misspelt field is an error.
+//! too, so that a template can refer to them, and a misspelled field is an error.
 
 use crate::short::{duration, long_time, rfc3339};
 use serde_json::json;
@@ -20,7 +20,7 @@ pub enum Value {
     Int(i64),
     /// A floating-point number.
     Float(f64),
-    /// A text.
+    /// A string.
     Str(String),
     /// A duration, printed as `1m30s`, and in JSON as nanoseconds.
     Duration(Duration),
@@ -28,7 +28,7 @@ pub enum Value {
     Time(u64),
     /// A list.
     List(Vec<Value>),
-    /// Values under keys that users chose, such as labels.
+    /// A map with user-defined keys, such as labels.
     Map(BTreeMap<String, Value>),
     /// Values under fixed field names.
     Struct(Struct),
@@ -39,7 +39,7 @@ pub enum Value {
 pub struct Struct {
     kind: Cow<'static, str>,
     fields: Vec<Field>,
-    /// The whole structure in JSON, if it was written before.
+    /// The structure's JSON, if it was serialized in advance.
     written: Option<Arc<str>>,
 }
 
@@ -56,12 +56,12 @@ impl Struct {
         Self { kind: kind.into(), fields: Vec::new(), written: None }
     }
 
-    /// A structure that was written before. Only JSON on one line can be made of it: templates find no fields.
+    /// A structure from pre-serialized JSON. It only supports compact JSON output: templates see no fields.
     pub fn of_json(kind: impl Into<Cow<'static, str>>, json: Arc<str>) -> Self {
         Self { kind: kind.into(), fields: Vec::new(), written: Some(json) }
     }
 
-    /// The same structure, written once for many objects that contain it; see [`Struct::of_json`].
+    /// Pre-serializes the structure, for reuse in many objects; see [`Struct::of_json`].
     #[must_use]
     pub fn written(self) -> Self {
         let kind = self.kind.clone();
@@ -89,7 +89,7 @@ impl Struct {
         }
     }
 
-    /// Removes a field. The path to it leads through structures.
+    /// Removes the field at a path through nested structures.
     pub fn remove(&mut self, path: &[&str]) {
         match path {
             [] => {}
@@ -167,7 +167,7 @@ impl Value {
         text
     }
 
-    /// Adds the value to a text, as [`Value::to_json`] writes it.
+    /// Appends the value to `out`, in the format of [`Value::to_json`].
     pub fn write_json(&self, out: &mut String) {
         self.json(out, None).expect("writing to a String cannot fail");
     }
@@ -220,12 +220,12 @@ fn entry(out: &mut String, key: &str, value: &Value, indent: Option<usize>) -> f
     value.json(out, indent)
 }
 
-/// Writes a text in quotes, as `serde_json` does, but without a copy of it. Lists have hundreds of thousands.
+/// Writes a JSON string as `serde_json` does, but without a copy. Lists contain hundreds of thousands of strings.
 fn quoted(out: &mut String, text: &str) -> fmt::Result {
     let is_special = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
     out.push('"');
     let mut rest = text;
-    // Few texts have such characters. Without a branch for each byte, a processor looks at many at once.
+    // Few strings need escaping. A branchless scan lets the CPU check many bytes at once.
     let has_special = text.bytes().fold(false, |found, byte| found | is_special(byte));
     while has_special && let Some(at) = rest.bytes().position(is_special) {
         let (plain, special) = rest.split_at(at);

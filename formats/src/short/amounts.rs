@@ -1,4 +1,4 @@
-//! Durations, sizes in bytes and numbers of processors.
+//! Durations, byte sizes and CPU counts.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ fn decimal(value: u128, scale: u128) -> String {
     format!("{whole}.{}", digits.trim_end_matches('0'))
 }
 
-/// Parses the texts that [`duration`] returns, and any other sum of numbers with units.
+/// Parses the output of [`duration`], and any other sequence of numbers with units.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let error = || format!("`{text}` is not a duration; use for example 10s, 1m30s or 250ms");
     let mut rest = text;
@@ -116,7 +116,7 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
     i64::try_from(bytes).ok().and_then(|bytes| u64::try_from(bytes).ok()).ok_or_else(error)
 }
 
-/// Parses a number of processors, `0.5` or `2`, into billionths.
+/// Parses a CPU count such as `0.5` or `2` into nano-CPUs.
 pub fn parse_cpus(text: &str) -> Result<u64, String> {
     let error = || format!("`{text}` is not a number of CPUs; use for example 0.5 or 2");
     if text.split_once('.').is_some_and(|(_, fraction)| fraction.len() > 9) {
@@ -126,7 +126,7 @@ pub fn parse_cpus(text: &str) -> Result<u64, String> {
     u64::try_from(nanos).ok().filter(|nanos| *nanos <= 1 << 60).ok_or_else(error)
 }
 
-/// A number of processors, from billionths: `0.5`.
+/// Formats nano-CPUs as a CPU count such as `0.5`.
 pub fn cpus(nanos: u64) -> String {
     decimal(u128::from(nanos), 1_000_000_000)
 }

@@ -21,7 +21,7 @@ pub fn host(text: &str) -> Result<(String, IpAddr), String> {
     if name.is_empty() { Err(wrong()) } else { Ok((name.into(), address)) }
 }
 
-/// Docker's word for the address of a container's own node.
+/// Docker's keyword for the address of the container's host.
 const HOST_GATEWAY: &str = "host-gateway";
 
 /// The address in a line of `/etc/hosts`: an address, or `host-gateway`.
@@ -34,7 +34,7 @@ pub fn host_address_text(address: IpAddr) -> String {
     if address == HOST_GATEWAY_ADDR { HOST_GATEWAY.into() } else { address.to_string() }
 }
 
-/// A limit of processes: `NAME=SOFT[:HARD]`; -1 is no limit.
+/// A ulimit: `NAME=SOFT[:HARD]`; -1 means unlimited.
 pub fn ulimit(text: &str) -> Result<(String, Ulimit), String> {
     let wrong = || format!("`{text}` is not NAME=SOFT[:HARD], for example nofile=1024:4096");
     let (name, limits) = text.split_once('=').ok_or_else(wrong)?;
@@ -69,7 +69,7 @@ pub fn capability(name: &str) -> String {
     upper.strip_prefix("CAP_").unwrap_or(&upper).to_owned()
 }
 
-/// The user ids of a container: `host` or `auto`.
+/// A container's user namespace mode: `host` or `auto`.
 pub fn userns(text: &str) -> Result<Userns, String> {
     match text {
         "host" => Ok(Userns::Host),

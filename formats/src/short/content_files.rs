@@ -26,7 +26,7 @@ pub fn content_file(text: &str) -> Result<ContentFile, String> {
     if file.name.is_empty() {
         return Err("source= is missing: the name of the secret or config".into());
     }
-    // Both mean the same file, which would otherwise be two different ones.
+    // Normalize the default target, so that both spellings compare equal.
     if file.target == file.name {
         file.target.clear();
     }

@@ -1,7 +1,7 @@
 //! Patterns for names of images: `nginx:*`.
 
-/// Whether the whole text matches the pattern. `*` stands for any characters and `?` for one, but not for `/`;
-/// `[a-z]` stands for one of these characters, and `[^a-z]` for one other.
+/// Whether the whole text matches the pattern. `*` matches any characters and `?` matches one, except for `/`.
+/// `[a-z]` matches one character in the set, and `[^a-z]` one that is not.
 pub fn matches(pattern: &str, text: &str) -> bool {
     let mut rest = pattern.chars();
     let Some(first) = rest.next() else { return text.is_empty() };

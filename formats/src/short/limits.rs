@@ -30,7 +30,7 @@ pub fn swap(text: &str) -> Result<Swap, String> {
     }
 }
 
-/// A limit for the container's own files: `size=10g`; zero is no limit.
+/// A size limit for the container's writable layer: `size=10g`; zero means unlimited.
 pub fn storage(text: &str) -> Result<u64, String> {
     match text.split_once('=') {
         Some(("size", bytes)) => parse_bytes(bytes),
@@ -38,14 +38,14 @@ pub fn storage(text: &str) -> Result<u64, String> {
     }
 }
 
-/// A share from 0 to 1, in thousandths.
+/// A ratio from 0 to 1, in thousandths.
 pub fn permille(text: &str) -> Result<u16, String> {
     let wrong = || format!("`{text}` is not a ratio; use a number from 0 to 1, for example 0.25");
     let share: f64 = text.parse().map_err(|_| wrong())?;
     if !(0.0..=1.0).contains(&share) {
         return Err(wrong());
     }
-    // A share between two thousandths is rounded down, so that it allows no more failures than written.
+    // Round down, so that the ratio never allows more failures than specified.
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it lies between 0 and 1000")]
     Ok((share * 1000.0 + 1e-9).floor() as u16)
 }

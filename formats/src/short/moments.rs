@@ -1,4 +1,4 @@
-//! Points in time.
+//! Parses and formats timestamps.
 
 use super::amounts::{fixed, parse_duration};
 use rswarm_control::calendar::{date, days};
@@ -65,13 +65,13 @@ fn parse_wall_time(text: &str) -> Option<u64> {
         .then(|| ((days(year, month, day) * 24 + hour) * 60 + minute) * 60_000 + millis)
 }
 
-/// Date, time and fraction of a second. Lists have tens of thousands of times, so the digits are put in their places.
+/// Formats a timestamp. Lists contain tens of thousands, so the digits are written directly into a fixed buffer.
 fn stamp(nanos: u64, between: u8, zone: &str) -> String {
     let (seconds, nanos) = (nanos / 1_000_000_000, nanos % 1_000_000_000);
     let ((year, month, day), seconds) = (date(seconds / 86_400), seconds % 86_400);
     let mut text = *b"0000-00-00 00:00:00.000000000";
     text[10] = between;
-    // Nanoseconds in 64 bits end in the year 2554.
+    // 64-bit nanoseconds overflow in the year 2554, so four digits are enough.
     put(&mut text[..4], year);
     put(&mut text[5..7], month);
     put(&mut text[8..10], day);
@@ -84,7 +84,7 @@ fn stamp(nanos: u64, between: u8, zone: &str) -> String {
     [text, zone].concat()
 }
 
-/// Puts a number into a place with as many digits.
+/// Writes a zero-padded number that fills the buffer.
 fn put(place: &mut [u8], mut number: u64) {
     for digit in place.iter_mut().rev() {
         *digit = b'0' + (number % 10) as u8;

@@ -42,7 +42,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
                 let mode = Propagation::named(value);
                 propagation = Some(mode.ok_or("bind-propagation= must be rprivate, rslave or rshared")?);
             }
-            // The first is for machines that are not Linux, and the second is always so.
+            // The first only applies to non-Linux hosts, and the second is always in effect.
             ("consistency", Some(_)) | ("bind-recursive", Some("enabled")) => {}
             ("tmpfs-size", Some(value)) => size_bytes = Some(parse_bytes(value)?),
             ("tmpfs-mode", Some(value)) => mode = Some(permission_bits(value)?),
@@ -106,7 +106,7 @@ fn absolute(path: &str) -> Result<(), String> {
 /// A mount in the short form of `docker run` and of Compose files, whose paths may be relative.
 #[derive(Debug, Default)]
 pub(crate) struct ShortMount {
-    /// The name of a volume, or a path. Empty: a volume of the task's own.
+    /// A volume name or a path. Empty for an anonymous volume.
     pub source: String,
     pub target: String,
     pub read_only: bool,
@@ -129,7 +129,7 @@ impl ShortMount {
             match option {
                 "ro" => mount.read_only = true,
                 "nocopy" => mount.no_copy = true,
-                // These are for SELinux, and for machines that are not Linux.
+                // These apply to SELinux and to non-Linux hosts.
                 "" | "rw" | "z" | "Z" | "cached" | "delegated" | "consistent" => {}
                 other => {
                     let mode = Propagation::named(other);

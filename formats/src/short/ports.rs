@@ -5,8 +5,8 @@ use rswarm_control::spelling::shown;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-/// One published port as for [`port`], or a range of them: `8000-8009:80-89/udp`, `8000-8009:80`. An address may stand
-/// before it: `127.0.0.1:8080:80`, `[::1]::80`.
+/// Parses one published port as [`port`] does, or a range: `8000-8009:80-89/udp`, `8000-8009:80`. It may be prefixed
+/// with an address: `127.0.0.1:8080:80`, `[::1]::80`.
 pub fn port_range(text: &str) -> Result<Vec<PortSpec>, String> {
     if text.contains('=') {
         return port(text).map(|port| vec![port]);
@@ -14,7 +14,7 @@ pub fn port_range(text: &str) -> Result<Vec<PortSpec>, String> {
     let (ports, protocol) = text.split_at(text.find('/').unwrap_or(text.len()));
     let (rest, targets) = ports.rsplit_once(':').unwrap_or(("", ports));
     let (address, published) = rest.rsplit_once(':').unwrap_or(("", rest));
-    // The ports of a range differ in nothing else.
+    // The ports of a range share all other settings.
     let like = PortSpec { host_ip: host_ip(address)?, ..port(&format!("1{protocol}"))? };
     let pairs = port_pairs(published, targets)?.into_iter();
     Ok(pairs.map(|(published, target)| PortSpec { published, target, ..like.clone() }).collect())
@@ -30,8 +30,8 @@ pub(crate) fn host_ip(text: &str) -> Result<Option<IpAddr>, String> {
     Ok(Some(address.to_canonical()).filter(|address| !address.is_unspecified()))
 }
 
-/// The published ports and the containers' ports of two ranges, of which the second may have one port for all. An
-/// empty first one leaves the choice to the managers.
+/// Pairs the ports of a published range with those of a target range, which may be a single port. If `published` is
+/// empty, the managers assign the ports.
 pub(crate) fn port_pairs(published: &str, targets: &str) -> Result<Vec<(Option<u16>, u16)>, String> {
     let targets = range(targets)?;
     if published.is_empty() {

@@ -1,4 +1,4 @@
-//! The meaning of Compose files: small files, and the objects that follow from them.
+//! Tests the objects that small Compose files declare.
 
 use proptest::prelude::*;
 use rswarm_control::admission::field_names;
@@ -128,7 +128,7 @@ fn volume(name: &str, read_only: bool) -> Mount {
 
 type Case = (&'static str, fn(&mut ServiceSpec));
 
-/// Checks that each line changes the service as said.
+/// Checks that each line changes the service as expected.
 fn check(cases: &[Case]) {
     let plain = web("");
     for (line, change) in cases {

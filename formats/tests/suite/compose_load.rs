@@ -1,4 +1,4 @@
-//! Compose files as people write them become one tree, or are refused with the line and the cure.
+//! Realistic Compose files either load into one tree, or are rejected with a line number and a suggested fix.
 
 use proptest::prelude::*;
 use rswarm_formats::compose::load::{load, load_unresolved, write, write_unresolved};
@@ -40,7 +40,7 @@ fn whole(text: &str) -> String {
     write(&project(&files(&[("compose.yaml", text)]), &options(&["compose.yaml"], &[])).root)
 }
 
-/// The refusals of one file, as the user sees them.
+/// The errors for one file, as the user sees them.
 fn refusals(text: &str) -> Vec<String> {
     match load(&files(&[("compose.yaml", text)]), &options(&["compose.yaml"], &[])) {
         Loading::Rejected(diagnostics) => {
@@ -251,7 +251,7 @@ fn node(value: Value) -> Node {
     Node { at: nowhere(), value }
 }
 
-/// The tree without its places.
+/// The tree without source locations.
 fn bare(tree: &Node) -> Node {
     node(match &tree.value {
         Value::List(items) => Value::List(items.iter().map(bare).collect()),
@@ -263,7 +263,7 @@ fn bare(tree: &Node) -> Node {
     })
 }
 
-/// Texts that mean something else without quotes.
+/// Strings that change meaning when unquoted.
 fn odd_text() -> impl Strategy<Value = String> {
     let pieces = [
         "a", "1", " ", "\n", "\t", "\r", "#", ": ", ":", "- ", "-", "$", "${", "}", "'", "\"", "\\", "|",

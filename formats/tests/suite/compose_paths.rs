@@ -32,7 +32,7 @@ fn declare(services: &str, existing: Existing) -> Declared {
     }
 }
 
-/// The mounts of service `a`, or the reason why it is refused.
+/// The mounts of service `a`, or the reason why it is rejected.
 fn mounts(declared: &Declared) -> String {
     if let Some(refusal) = declared.diagnostics.iter().find(|remark| remark.outcome == Outcome::Rejected) {
         return refusal.text.clone();

@@ -21,7 +21,7 @@ const ROWS: [(&str, &str); 9] = [
     ("Network", "network"),
 ];
 
-/// The keys of all structures that were seen in one place.
+/// The keys of all structures seen at one field path.
 #[derive(Default)]
 struct Keys {
     seen: usize,
@@ -42,7 +42,7 @@ type Rows = BTreeMap<&'static str, Keys>;
 impl Keys {
     fn add(&mut self, object: &Struct, rows: &mut Rows) {
         self.seen += 1;
-        // Admission refuses a second container.
+        // Admission rejects a second container.
         for (position, name) in object.names().filter(|name| *name != "Sidecars").enumerate() {
             let key = self.keys.entry(name.to_owned()).or_default();
             key.position = key.position.max(position);

@@ -171,7 +171,7 @@ pub(crate) fn drop_keys(json: &mut Json) {
     }
 }
 
-/// The spec, with possible values in place of those that admission refuses or the JSON cannot hold.
+/// The spec, with valid values replacing those that admission rejects or that JSON cannot represent.
 pub(crate) fn possible(mut spec: ServiceSpec) -> ServiceSpec {
     spec.spelling = None;
     let task = Arc::make_mut(&mut spec.task);
@@ -318,7 +318,7 @@ fn shown(mut spec: ServiceSpec) -> ServiceSpec {
     spec
 }
 
-/// JSON holds numbers with a sign, as Docker does.
+/// The JSON uses signed integers, as Docker does.
 fn signed(number: &mut u64) {
     *number = (*number).min(i64::MAX.unsigned_abs());
 }

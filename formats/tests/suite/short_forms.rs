@@ -1,9 +1,9 @@
-//! No text makes the readers of short forms panic.
+//! No input makes the short-form parsers panic.
 
 use proptest::prelude::*;
 use rswarm_formats::short;
 
-/// Any text, and what is nearly right: pieces of real values in any order.
+/// Arbitrary strings, and nearly valid ones: fragments of real values in random order.
 fn text() -> impl Strategy<Value = String> {
     let pieces = [
         "80",

@@ -1,11 +1,11 @@
-//! A client of Docker gets a service back as it sent it, without settings that it did not make.
+//! A Docker client gets a service back as it sent it, without settings that it did not specify.
 
 use rswarm_formats::docker::read::{self, Absent};
 use rswarm_formats::docker::service::sparse_spec;
 use rswarm_formats::docker::value::Value;
 use serde_json::{Value as Json, json};
 
-/// The answer to a client that has sent this. Sent again, it means the same.
+/// Returns the response for a client that sent this spec, and checks that resending it gives the same spec.
 fn returned(sent: &Json) -> Json {
     let (draft, _) = read::service(sent, Absent::Default).expect("it is a service");
     let text = Value::from(sparse_spec(&draft.spec)).to_json();

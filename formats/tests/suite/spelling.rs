@@ -1,4 +1,4 @@
-//! Docker's clients get back what they sent, and never anything that means something else than the spec.
+//! Docker clients get back what they sent, and never JSON whose meaning differs from the spec.
 
 use crate::round_trip::{drop_keys, possible, written};
 use crate::strategies::Sample;
@@ -50,7 +50,7 @@ fn returned(spec: &ServiceSpec, with_defaults: bool) -> Json {
     serde_json::from_str::<Json>(&json).expect("it is JSON")["Spec"].take()
 }
 
-/// The first place at which `returned` lacks a value that was sent.
+/// The first path at which `returned` lacks a value that was sent.
 fn missing(sent: &Json, returned: &Json, path: &str) -> Option<String> {
     match (sent, returned) {
         (Json::Object(object), _) => {
@@ -143,7 +143,7 @@ proptest! {
         prop_assert_eq!(missing(&request, &returned(&spec, with_defaults), ""), None);
     }
 
-    /// Another client has replaced the spec, but for its spelling.
+    /// Another client has replaced everything in the spec except its spelling.
     #[test]
     fn sending_back_what_was_returned_changes_nothing(
         request in request(),

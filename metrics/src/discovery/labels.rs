@@ -1,4 +1,4 @@
-//! The labels of a target, with the names and values that Prometheus makes of Docker's API.
+//! Target labels, with the names and values that Prometheus derives from Docker's API.
 
 use rswarm_control::model::{self, Network, Node, PortMode, Protocol, Service, Slot, Task};
 use rswarm_control::scrape;
@@ -44,7 +44,7 @@ impl Labels {
             .with("service_name", &spec.name)
             .with("service_mode", mode)
             .with_all("service", &spec.labels);
-        // Prometheus has a target for each published port. Here, there is only that of the metrics.
+        // Prometheus creates a target per published port. Here, the metrics port is the only target.
         let published = service.endpoint.ports.iter().filter(|published| published.protocol == Protocol::Tcp);
         if let Some(published) = published.min_by_key(|published| Some(published.target) != port) {
             let mode = match published.mode {

@@ -1,6 +1,6 @@
 //! Prometheus HTTP service discovery for nodes, and for tasks that expose metrics.
 //!
-//! The labels are those that Prometheus makes of Docker's API, so that `relabel_configs` for it have the same result.
+//! The labels match those that Prometheus derives from Docker's API, so existing `relabel_configs` work unchanged.
 //! [`scrape`] decides which tasks are targets, and at which address.
 
 mod labels;
@@ -115,7 +115,7 @@ impl Nodes {
     }
 }
 
-/// A group of one target, because no two have the same labels.
+/// A target group with a single target, because no two targets have the same labels.
 fn group(addr: SocketAddr, labels: Labels) -> Value {
     Struct::new("TargetGroup").with("targets", vec![addr.to_string()]).with("labels", labels).into()
 }

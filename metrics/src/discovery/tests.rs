@@ -1,4 +1,4 @@
-//! The labels beside the JSON of Docker's API, from which Prometheus makes its own.
+//! Compares the discovery labels with the Docker API JSON from which Prometheus derives its own.
 
 use super::*;
 use rswarm_control::model::{
@@ -121,8 +121,7 @@ fn json(value: &Value) -> Json {
     serde_json::from_str(&value.to_json()).expect("it is JSON")
 }
 
-/// Compares the labels of a target with values in Docker's JSON, and with some that Prometheus sets itself. There are no
-/// others.
+/// Checks that a target's labels are exactly the given values from Docker's JSON, plus those that Prometheus sets.
 fn compare(group: &Json, from_docker: &[(&str, &Json, &str)], others: &[(&str, &str)]) {
     let mut expected: BTreeMap<String, String> =
         others.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();

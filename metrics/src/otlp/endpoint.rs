@@ -1,4 +1,4 @@
-//! The address to which everything is sent, over HTTP or HTTPS.
+//! The OTLP endpoint that receives all exports, over HTTP or HTTPS.
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Metrics under the names that OpenTelemetry gives those of containers and machines, and our own of the cluster.
+//! Container and host metrics under their OpenTelemetry names, and rswarm's own cluster metrics.
 
 use super::messages::{Attribute, Gauge, Metric, Metrics, Point, Resource, Sum, attributes};
 use crate::Facts;
@@ -7,7 +7,7 @@ use rswarm_control::problems::Kind as Problem;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::NodeStatus;
 
-/// A count that only grows: the end of its name, its unit, and the attribute whose two values it has.
+/// A monotonic counter: its name suffix, its unit, and an attribute with its two values.
 type Count = (&'static str, &'static str, &'static str, [(&'static str, fn(&pb::TaskUsage) -> f64); 2]);
 
 const COUNTS: [Count; 3] = [

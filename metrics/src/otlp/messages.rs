@@ -1,5 +1,4 @@
-//! The messages of OpenTelemetry's protocol, as far as they are sent. The numbers of their fields are those of the
-//! project opentelemetry-proto.
+//! The subset of OTLP messages that rswarm sends. Field numbers match the opentelemetry-proto project.
 
 use prost::Message;
 
@@ -11,7 +10,7 @@ pub(super) struct Attribute {
     pub(super) value: Option<Text>,
 }
 
-/// A value of any type, which is always a text here.
+/// OTLP's `AnyValue`, which is always a string here.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Text {
     #[prost(string, tag = "1")]
@@ -25,7 +24,7 @@ pub(super) struct Resource {
     pub(super) attributes: Vec<Attribute>,
 }
 
-/// The program that has made them.
+/// The instrumentation scope that produced them.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Scope {
     #[prost(string, tag = "1")]
@@ -105,7 +104,7 @@ pub(super) struct Gauge {
 pub(super) struct Sum {
     #[prost(message, repeated, tag = "1")]
     pub(super) points: Vec<Point>,
-    /// 2 for sums since the start.
+    /// 2 means cumulative.
     #[prost(int32, tag = "2")]
     pub(super) temporality: i32,
     #[prost(bool, tag = "3")]
@@ -118,7 +117,7 @@ pub(super) struct Point {
     pub(super) start_ns: u64,
     #[prost(fixed64, tag = "3")]
     pub(super) at_ns: u64,
-    /// A zero is sent, too.
+    /// Optional, so that zero is encoded too.
     #[prost(double, optional, tag = "4")]
     pub(super) value: Option<f64>,
     #[prost(message, repeated, tag = "7")]
@@ -150,7 +149,7 @@ pub(super) struct Span {
     pub(super) parent: Vec<u8>,
     #[prost(string, tag = "5")]
     pub(super) name: String,
-    /// 1 for work inside of the program.
+    /// 1 means `SPAN_KIND_INTERNAL`.
     #[prost(int32, tag = "6")]
     pub(super) kind: i32,
     #[prost(fixed64, tag = "7")]

@@ -1,7 +1,7 @@
-//! Metrics, events and rollouts for OpenTelemetry, sent every minute to an endpoint that the user names.
+//! Exports metrics, events and rollouts every minute to a user-configured OpenTelemetry endpoint.
 //!
-//! Nothing is queued. Events and rollouts that could not be sent are read again from the cluster's memory, and metrics
-//! of that minute are left out.
+//! Nothing is queued. After a failed export, events and rollouts are read again from the cluster's memory, and that
+//! minute's metrics are dropped.
 
 mod endpoint;
 mod events;
@@ -26,12 +26,12 @@ use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 const EXPORT_INTERVAL: Duration = Duration::from_secs(60);
-/// Events and rollouts are complete after this time: some entries of the log may still be on their way.
+/// The delay after which events and rollouts are considered complete, since Raft log entries may still be in flight.
 const SETTLED_MS: u64 = 5_000;
 
-/// Sends to `endpoint` what the daemon at `daemon` knows, until the future is dropped.
+/// Exports telemetry from the daemon at `daemon` to `endpoint`, until the future is dropped.
 pub fn export_otlp(endpoint: OtlpEndpoint, daemon: PathBuf) -> LocalBoxFuture<'static, ()> {
-    // The future is boxed, so that this crate compiles it, and not the one that awaits it.
+    // The future is boxed, so that it is compiled here and not in the crate that awaits it.
     Box::pin(export(endpoint, daemon))
 }
 
@@ -59,7 +59,7 @@ struct Progress {
     is_failing: bool,
 }
 
-/// A change that is worth a line in the log.
+/// A change in export status that should be logged.
 #[derive(Debug, PartialEq, Eq)]
 enum Update {
     Fails(String),
@@ -67,7 +67,7 @@ enum Update {
 }
 
 impl Progress {
-    /// Takes the result of a round: the time at which the next one begins. After a failure, that is the old one.
+    /// Records the result of a round, which is the start time for the next one. A failure keeps the previous time.
     fn after(&mut self, round: Result<u64>) -> Option<Update> {
         let was_failing = std::mem::replace(&mut self.is_failing, round.is_err());
         match round {
@@ -86,8 +86,8 @@ async fn round(metrics: &Metrics, endpoint: &OtlpEndpoint, since_ms: u64) -> Res
     let facts = Facts::now(metrics).await?;
     endpoint.send("metrics", measured::metrics(&facts).encode_to_vec()).await?;
     if !leads(&facts.status) {
-        // The last leader may have sent nothing since its last round. If this node becomes the leader, some events are
-        // sent twice, and none is left out.
+        // The previous leader may have sent nothing since its last round. If this node becomes the leader, some events
+        // are sent twice, but none are lost.
         return Ok(facts.now_ms.saturating_sub(EXPORT_INTERVAL.as_millis() as u64 + SETTLED_MS));
     }
     let Some(cluster) = &facts.cluster else { return Ok(since_ms) };

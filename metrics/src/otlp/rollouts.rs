@@ -1,5 +1,5 @@
-//! A trace for each rollout, made when it is over from the times in the cluster's state. So a new leader makes the same
-//! trace, with the same ids.
+//! Builds a trace for each finished rollout from the timestamps in the cluster state, so a new leader produces the same
+//! trace with the same IDs.
 
 use super::messages::{Resource, Span, Status, Traces, attributes};
 use crate::cluster::observed_word;
@@ -8,13 +8,13 @@ use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::{Observed, UpdateState};
 use std::ops::Range;
 
-/// The services whose rollout has ended in this time, in milliseconds since the Unix epoch.
+/// The services whose rollout finished in this time range, in milliseconds since the Unix epoch.
 pub(super) fn ended<'a>(services: &'a [pb::Service], ms: &Range<u64>) -> Vec<&'a pb::Service> {
     let end_ms = |service: &pb::Service| service.update_status.as_ref()?.completed_at_ms;
     services.iter().filter(|service| end_ms(service).is_some_and(|end_ms| ms.contains(&end_ms))).collect()
 }
 
-/// The traces of these services' rollouts, which have ended. The tasks must have their histories.
+/// The traces of these services' finished rollouts. The tasks must include their histories.
 pub(super) fn traces(resource: Resource, services: &[&pb::Service], tasks: &[pb::Task]) -> Traces {
     let mut traces = Traces::default();
     let spans = services.iter().filter_map(|service| {

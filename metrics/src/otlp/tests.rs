@@ -1,4 +1,4 @@
-//! Requests for OpenTelemetry about the small cluster of the other metrics.
+//! Tests the OTLP requests for the small cluster that the other metrics tests use.
 
 use super::messages::{Attribute, Metric, Point, Resource};
 use super::{Progress, Update, events, measured, rollouts};
@@ -119,7 +119,7 @@ fn a_rollout_is_one_trace_with_its_tasks() {
     assert!(spans.iter().all(|span| span.trace == spans[0].trace && span.trace.len() == 16));
     assert!(spans[0].parent.is_empty());
 
-    // Nothing else goes in, so that a new leader repeats the trace of the last one instead of beginning another.
+    // The trace has no other inputs, so a new leader repeats its predecessor's trace instead of starting another.
     let sender = |node: &str| {
         let status =
             pb::StatusResponse { node_id: node.into(), cluster_id: "c1".into(), ..Default::default() };

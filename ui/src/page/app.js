@@ -14,11 +14,11 @@ let connected = false;
 let last = {};
 let due = false;
 let announced = null;
-// Which of the states in the head was shown last.
+// The status that the header last showed.
 let shown = 'good';
 
-// Each screen is a function of the rest of the address and of one that draws again. It returns its title, its content, and
-// what is to be done after it is drawn. Its property `leave` is called when another address is shown.
+// A screen takes the rest of the URL and a redraw callback, and returns its title, content and post-render hook. Its
+// `leave` property is called on navigation.
 function show() {
   due = false;
   const [name, ...rest] = location.hash.replace(/^#\/?/, '').split('/');
@@ -27,7 +27,7 @@ function show() {
   const isNew = address !== last.address;
   if (isNew) {
     last.screen?.leave?.();
-    // What was typed into the fields of one object is not meant for the next.
+    // Form input must not carry over to the next object.
     main.replaceChildren();
   }
   last = { address, screen };
@@ -52,7 +52,7 @@ function show() {
   head();
 }
 
-// Draws soon, and once for many changes.
+// Schedules one redraw for many changes.
 function later() {
   if (!due) requestAnimationFrame(show);
   due = true;
@@ -66,7 +66,7 @@ function head() {
         : behind ? ['old', `Data is ${behind} s old.`]
           : ['good', `${node} · leader: ${leader || 'none'} · rswarm ${version}`];
   draw(state, [words]);
-  // Another state and new problems are read out, but not those that were there when the page was opened.
+  // Announce status changes and new problems to screen readers, except on page load.
   if (announced && kind !== shown) draw(news, [words]);
   shown = kind;
   const problems = new Set(board.problems.map((problem) => `${problem.of} ${problem.name}: ${problem.words}`));
@@ -94,7 +94,7 @@ function refused(error) {
 try {
   await enter();
   window.addEventListener('hashchange', show);
-  // Its address would be that of another screen.
+  // Following the link would navigate to another screen.
   document.querySelector('.skip').onclick = (event) => {
     event.preventDefault();
     main.focus();
@@ -102,7 +102,7 @@ try {
   const again = follow(later, (isLinked, isRefused) => {
     connected = isLinked;
     later();
-    // The browser tries again by itself, unless the server has refused.
+    // The browser reconnects automatically unless the server rejected it.
     if (isRefused) enter().then(again, refused);
   });
   show();

@@ -11,7 +11,7 @@ export const board = {
 
 let source = null;
 let seen = '';
-// Messages that have arrived. Each is read in a task of its own, so that the browser can do other things in between.
+// Received messages. Each is parsed in its own event loop task, to keep the page responsive.
 const unread = [];
 
 function clear() {
@@ -29,7 +29,7 @@ function move(map, from, to, id) {
   else map.set(to, new Set([id]));
 }
 
-// The node of a task, or an empty text before it has one.
+// A task's node, or '' if it is unassigned.
 const place = (task) => task && (task.node || '');
 
 function put(key, object) {
@@ -55,11 +55,10 @@ export function take({ set, gone }) {
   for (const key in set) put(key, set[key]);
 }
 
-// Follows the server. `changed` is called after each message, and `linked` when the connection is made or lost; it is told
-// whether the browser has given up. Returns a function that tries again.
+// Subscribes to the server. Calls `changed` after each message, and `linked` on connect or disconnect, with whether the
+// browser has given up. Returns a function that reconnects.
 //
-// A hidden page follows nothing, because browsers open only six connections to one server. When it is shown, it asks for
-// what it has missed.
+// A hidden page disconnects, because browsers open only six connections per server. It catches up when shown again.
 export function follow(changed, linked) {
   const read = () => {
     const { type, data, lastEventId } = unread.shift();
@@ -67,7 +66,7 @@ export function follow(changed, linked) {
     if (type === 'all') clear();
     const news = JSON.parse(data);
     take(news);
-    // Only the last part of a long message has its number, and is drawn.
+    // Only the last part of a long message has a version and triggers a redraw.
     if (news.goes_on) return;
     seen = lastEventId;
     changed();

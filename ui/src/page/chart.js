@@ -26,7 +26,7 @@ async function ask(id, tasks, later) {
   if (mine === last) later();
 }
 
-// A line that is broken where nothing was measured.
+// A line with gaps for missing samples.
 function path(values, most) {
   let isDrawn = false;
   return values.map((value, index) => {

@@ -1,4 +1,4 @@
-// Draws a screen again and again by changing only what differs. So focus, selection and scroll positions stay.
+// A minimal virtual DOM. Redraws patch only what differs, which preserves focus, selection and scroll positions.
 
 // Describes an element. Properties that begin with `on` are listeners, and `key` tells siblings apart.
 export function h(tag, props, ...children) {
@@ -6,8 +6,8 @@ export function h(tag, props, ...children) {
   return { tag, key, props: rest, children: children.flat(Infinity).filter((child) => child || child === 0) };
 }
 
-// Makes the children of an element like the described ones. A description that is the same object as the last time is
-// skipped, so large parts can be kept by those who know that they have not changed.
+// Patches an element's children to match the virtual nodes. A virtual node that is the same object as last time is
+// skipped, so callers can memoize large subtrees.
 export function draw(parent, children) {
   const keyed = new Map();
   for (const node of parent.childNodes) {

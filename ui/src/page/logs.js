@@ -1,4 +1,4 @@
-// The output of tasks, merged by time. Only the lines in sight are in the document, so their number does not matter.
+// Task logs, merged by time. Only visible lines are in the DOM, so any number of lines is fine.
 import { board } from './board.js';
 import { draw, h } from './draw.js';
 import { part } from './part.js';
@@ -7,10 +7,10 @@ import { byName, clock, exact, link, mood, now } from './words.js';
 const LINES_MAX = 50_000;
 const HEIGHT = 18;
 const AGAIN_MS = 2000;
-// How long lines are read before the page is drawn. They may arrive faster than that.
+// How long to read lines before yielding to draw. They may arrive faster than they are read.
 const READ_MS = 20;
 const AMOUNTS = { 'tail=1000': 'Last 1,000 lines', 'since=900000': 'Last 15 minutes', 'since=3600000': 'Last hour', 'tail=-1': 'Everything' };
-// Colours are the only escape sequences that programs need, and are left out like all others.
+// Escape sequences and control characters are stripped, including colors.
 const ESCAPES = /\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)?|[\x00-\x08\x0b-\x1f\x7f]/g;
 
 let run = null;
@@ -18,10 +18,10 @@ let filter = null;
 let search = '';
 let amount = localStorage.getItem('amount') in AMOUNTS ? localStorage.getItem('amount') : 'tail=1000';
 
-// Notes about output that is missing are always found.
+// Notes about missing output always match.
 const finds = (filter) => ([, name, , kind, text]) => kind === 'note' || filter.test(text) || filter.test(name);
 
-// Adds lines to others in the order of their times. Those of different nodes arrive a little out of order.
+// Merges lines by timestamp. Lines from different nodes arrive slightly out of order.
 function merge(all, lines) {
   const first = lines.reduce((first, [at]) => Math.min(first, at), Infinity);
   let from = all.length;
@@ -29,10 +29,10 @@ function merge(all, lines) {
   for (const line of all.splice(from).concat(lines).sort((a, b) => a[0] - b[0])) all.push(line);
 }
 
-// One reading of output. A line is [ms, task, task's id, kind, text, whether it goes on].
+// One log stream. A line is [ms, task, task ID, kind, text, whether it is partial].
 class Run {
   lines = [];
-  // The lines that the filter finds, or all.
+  // The lines that match the filter, or all.
   shown = this.lines;
   filter = null;
   // The number of lines that were read.
@@ -43,11 +43,11 @@ class Run {
   colours = new Map();
   connection = new AbortController();
   isOver = false;
-  // The time of the newest line, and what it was when the connection was made again. Lines up to then are there already.
+  // The newest timestamp, and its value at the last reconnect. Lines up to then are duplicates.
   newest = 0;
   known = 0;
 
-  // With `isSearch`, everything is read, and only what the filter finds is kept.
+  // With `isSearch`, the whole log is read, and only matches are kept.
   constructor(address, later, isSearch = false) {
     const [of, from, until] = address.split('/');
     this.address = address;
@@ -62,7 +62,7 @@ class Run {
     this.receive(since ? `since=${since}` : `${kind}=${value}`, until ? `until=${until}` : 'follow=1');
   }
 
-  // Shows what the filter finds. The lines are looked at again only if it is another one.
+  // Applies the filter. Lines are rescanned only if it changed.
   find() {
     if (this.filter === filter) return;
     this.filter = filter;
@@ -113,7 +113,7 @@ class Run {
       line[0] ||= before;
       before = line[0];
       if (line[1]) this.newest = Math.max(this.newest, before);
-      // A program that draws a line again and again means its last form.
+      // If a process redraws a line with carriage returns, keep the last version.
       line[4] = line[4].replace(/\r$/, '').replace(/^.*\r/s, '').replace(ESCAPES, '');
       if (!this.colours.has(line[1])) this.colours.set(line[1], this.colours.size % 10);
     }
@@ -140,7 +140,7 @@ const visible = () => new Promise((done) => {
   document.addEventListener('visibilitychange', () => done(), { once: true });
 });
 
-// What is searched for: a text, or an expression between slashes.
+// Parses a search: literal text, or a regular expression between slashes.
 function parsed(text) {
   const written = text.match(/^\/(.+)\/$/)?.[1] ?? text.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&');
   try {
@@ -172,7 +172,7 @@ function pick(line) {
   run.later();
 }
 
-// The view is the same description each time, so what is drawn into it stays.
+// The same virtual node is reused, so redraws leave its contents alone.
 const VIEW = h('div', { class: 'lines', tabindex: 0, role: 'region', 'aria-label': 'Logs', onscroll: scrolled, onkeydown: key });
 
 function paint() {
@@ -188,7 +188,7 @@ function paint() {
   draw(rows, run.shown.slice(first, first + Math.ceil(view.clientHeight / HEIGHT) + 20).map(row));
 }
 
-// Reading stops the page from following new lines, until the reader is back at the end.
+// Scrolling up pauses following until the user returns to the end.
 function scrolled({ target }) {
   run.isFollowing = target.scrollTop + target.clientHeight >= target.scrollHeight - HEIGHT;
   paint();
@@ -208,7 +208,7 @@ function key(event) {
   if (top + HEIGHT > view.scrollTop + view.clientHeight) view.scrollTop = top + HEIGHT - view.clientHeight;
 }
 
-// The whole of a line; JSON with a field a line.
+// The full line, with JSON pretty-printed.
 function whole([at, name, , , text]) {
   let shown = text;
   try {
@@ -267,7 +267,7 @@ export function logs(address, later) {
         h('input', { id: 'search', type: 'search', placeholder: 'text or /expression/', value: search, oninput: ({ target }) => {
           search = target.value;
           filter = parsed(search);
-          // The other lines are not there any more.
+          // A search has discarded the other lines.
           if (run?.isSearch) logs.leave();
           later();
         } }),
@@ -287,7 +287,7 @@ export function logs(address, later) {
         h('span', { class: 'soft' }, filter && `${found} of `, `${all} lines`, run.dropped > 0 && [`; ${dropped} earlier lines are not shown: `,
           h('a', { href: `/logs?${run.ids}&tail=-1&file=1`, download: 'output.txt' }, 'Download everything')])),
       VIEW,
-      // Screen readers say the line that the arrow keys select.
+      // Screen readers announce the line selected with the arrow keys.
       h('div', { class: 'whole', role: 'status' }, run.picked && whole(run.picked)),
     ],
     after: paint,
@@ -299,7 +299,7 @@ logs.leave = () => {
   run = null;
 };
 
-// Browsers open only six connections to one server, so a hidden page gives its own back.
+// Browsers open only six connections per server, so a hidden page closes its own.
 document.addEventListener('visibilitychange', () => {
   if (document.hidden && run?.isOpen) run.connection.abort();
 });

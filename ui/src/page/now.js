@@ -7,7 +7,7 @@ import { ago, byName, bytes, count, cpus, link, mood, table } from './words.js';
 
 // The maximum number of tasks that the map shows one by one.
 const CELLS_MAX = 4000;
-// The worst first, each with its word for tasks.
+// Display statuses, worst first, with their labels for tasks.
 const MOODS = { bad: 'failing', waiting: 'waiting', busy: 'changing', good: 'running', ended: 'stopped' };
 const RANKS = Object.keys(MOODS);
 const cards = new Map();
@@ -54,7 +54,7 @@ function services(later) {
     h('td', {}, link(`logs/${id}`, 'Logs'))))), more];
 }
 
-// A node with its tasks. It is described anew only if something about it has changed.
+// A node's card with its tasks. It is rebuilt only when it has changed.
 function card(id) {
   const node = board.node.get(id);
   const tasks = [...board.on.get(id) || []].map((task) => [task, board.task.get(task)]).filter(([, task]) => !task.is_past);
@@ -67,7 +67,7 @@ function card(id) {
       [node.is_leader ? 'leader' : node.role, node.status !== 'ready' && node.status, node.availability !== 'active' && node.availability].filter(Boolean).join(', '),
       h('br'), `${cpus(node.reserved_nano_cpus)} of ${count(cpus(node.nano_cpus), 'CPU')}, ${bytes(node.reserved_memory_bytes)} of ${bytes(node.memory_bytes)} reserved`),
     h('div', {}, tasks.length ? `${count(tasks.length, 'task')}: ${words}` : 'no tasks'),
-    // The words above say the same to those who cannot see the cells.
+    // The text above conveys the same to screen readers.
     h('div', { class: 'cells', 'aria-hidden': 'true' }, tasks.slice(0, cells).map(([task, { name, mood, state, words }]) =>
       h('i', { class: mood, title: `${name}: ${words || state}`, 'data-task': task }))));
 }

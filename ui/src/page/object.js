@@ -7,7 +7,7 @@ import { ago, byName, bytes, count, cpus, exact, link, mood, send, table } from 
 
 // The explanation of the object that is shown, as `rswarm why` gives it.
 let reason = { id: null, told: null };
-// The time after which the explanation is asked for again.
+// The refresh interval for the explanation.
 const REASON_MS = 3000;
 // The facts of an explanation that the page does not show elsewhere.
 const ADVICE = ['Trouble', 'Problem', 'What to do', 'Replaced'];
@@ -48,7 +48,7 @@ function why({ id, told }, wanted) {
   ];
 }
 
-// Tasks that do not work come first.
+// Failing and waiting tasks come first.
 const isWrong = (task) => !task.is_past && (task.mood === 'bad' || task.mood === 'waiting');
 
 function tasks(ids, later) {
@@ -83,7 +83,7 @@ function update({ update: one }, ids) {
   ];
 }
 
-// What became of the last button, for the service that it belongs to.
+// The result of the last button press, and its service.
 let pressed = {};
 
 function buttons(id, { update: one, revision }, later) {

@@ -4,7 +4,7 @@ import { h } from './draw.js';
 const STEP = 50;
 const lists = new Map();
 
-// The first items in an order. The others are not sorted, because comparing the names of thousands takes long.
+// The first `most` items in order. The rest are not sorted, because comparing thousands of names is slow.
 export function first(all, most, order) {
   const found = [];
   for (const item of all) {
@@ -21,8 +21,8 @@ export function first(all, most, order) {
   return found;
 }
 
-// The first items of a list of such things as `tasks`, in the order, if there is one. If there are more, a button shows these,
-// and a field finds items by the words that `text` has for them.
+// The first items of a list such as `tasks`, sorted if `order` is given. If there are more, adds a button to show them,
+// and a search field that matches against `text`.
 export function part(things, all, later, text, order) {
   if (all.length <= STEP) return { items: order ? all.toSorted(order) : all };
   const address = `${location.hash} ${things}`;

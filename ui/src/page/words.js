@@ -11,25 +11,25 @@ export function lasting(ms) {
   return `${count} ${unit}${count === 1 ? '' : 's'}`;
 }
 
-// The cluster's clock, as far as it differs from the browser's.
+// The offset of the cluster's clock from the browser's.
 let ahead = 0;
 
 export function setClock(date) {
   const difference = Date.parse(date) - Date.now();
-  // The server tells full seconds.
+  // The server's time has one-second resolution.
   if (Math.abs(difference) > 2000) ahead = difference;
 }
 
 export const now = () => Date.now() + ahead;
 
-// Each of these is made once, because that takes a hundred times as long as its use.
+// Created once, because creating a formatter costs a hundred times as much as using it.
 const CLOCK = new Intl.DateTimeFormat([], { hour: '2-digit', minute: '2-digit', second: '2-digit', hourCycle: 'h23' });
 const EXACT = new Intl.DateTimeFormat([], { dateStyle: 'medium', timeStyle: 'medium' });
 
 export const clock = (ms) => CLOCK.format(ms);
 export const exact = (ms) => EXACT.format(ms);
 
-// How long ago something was, with the exact time for those who point at it.
+// A relative time, with the exact time as a tooltip.
 export const ago = (ms) => ms ? h('time', { datetime: new Date(ms).toISOString(), title: exact(ms) }, lasting(now() - ms)) : '';
 
 export function bytes(count) {

@@ -1,4 +1,4 @@
-//! Docker's socket in a container, and the role that its service has there.
+//! Mounts the Docker socket into a container, and sets the service's API role.
 
 use super::{Cursor, Draft};
 use rswarm_control::model::{API_LABEL, ApiSocket, Mount, Propagation};
@@ -21,7 +21,7 @@ pub(super) fn mount(from: &Cursor<'_>, into: &mut Draft) {
     }
 }
 
-/// `x-api: ROLE` means the label that gives the service this role.
+/// Translates `x-api: ROLE` into the label that grants the service this role.
 pub(super) fn role(from: &Cursor<'_>, into: &mut Draft) {
     let Some(given) = from.get("x-api") else { return };
     let Some(role) = given.named(&ApiSocket::ALL.map(|role| (role.name(), role))) else { return };

@@ -41,7 +41,7 @@ pub(super) fn text(from: &Cursor<'_>) -> String {
     from.text().unwrap_or_default().to_owned()
 }
 
-/// A text that is not empty.
+/// A non-empty string.
 fn given(from: &Cursor<'_>) -> Option<String> {
     Some(text(from)).filter(|text| !text.is_empty())
 }
@@ -56,7 +56,7 @@ fn build(from: &Cursor<'_>, into: &mut Draft) {
     }
 }
 
-/// A command: a list of words, or a line that is split like in a shell.
+/// A command: a list of arguments, or a string that is split as in a shell.
 fn command_args(from: &Cursor<'_>) -> Vec<String> {
     match from.node.text() {
         Some(_) => from.parsed(short::split).unwrap_or_default(),
@@ -64,7 +64,7 @@ fn command_args(from: &Cursor<'_>) -> Vec<String> {
     }
 }
 
-/// An empty entrypoint removes that of the image, so that the command is the whole program.
+/// An empty entrypoint clears the image's entrypoint, so that the command runs on its own.
 fn entrypoint(from: &Cursor<'_>, into: &mut Draft) {
     into.container.command = command_args(from);
     into.drops_entrypoint = into.container.command.iter().all(String::is_empty);
@@ -133,7 +133,7 @@ pub(super) const HEALTH: &[Key<HealthSpec>] = &[
     ("timeout", Applied(|from, into| into.timeout = time(from)), ""),
 ];
 
-/// A duration other than zero, which stands for the default.
+/// A nonzero duration. Zero selects the default.
 fn time(from: &Cursor<'_>) -> Option<Duration> {
     from.duration().filter(|time| !time.is_zero())
 }
@@ -145,7 +145,7 @@ fn disable(from: &Cursor<'_>, into: &mut HealthSpec) {
 }
 
 fn test(from: &Cursor<'_>, into: &mut HealthSpec) {
-    // `disable: true` wins, wherever it stands.
+    // `disable: true` takes precedence regardless of key order.
     if into.test == HealthTest::None {
         return;
     }

@@ -1,4 +1,4 @@
-//! Secrets and configs: where their bytes come from, and how services get them as files.
+//! Secrets and configs: where their data comes from, and how services mount them as files.
 
 use super::container;
 use super::names::{check_content, shown};
@@ -18,12 +18,12 @@ pub(super) const KEYS: &[Key<Draft>] = &[
     ("secrets", Applied(secrets), "as `configs`"),
 ];
 
-/// A secret or a config while it is read.
+/// A secret or config that is being parsed.
 #[derive(Default)]
 pub(super) struct Source {
     labels: Labels,
     template: bool,
-    /// Number of keys that say where the bytes come from.
+    /// The number of keys that specify a data source.
     sources: usize,
     bytes: Option<Vec<u8>>,
 }
@@ -63,7 +63,7 @@ fn template(from: &Cursor<'_>, into: &mut Source) {
     into.template = from.named(&[("golang", ())]).is_some();
 }
 
-/// Reads a secret or a config that the file declares. Without bytes it was refused, or waits for a file.
+/// Reads a declared secret or config. Returns `None` if it was rejected, or if its file is not loaded yet.
 pub(super) fn draft(from: &Cursor<'_>, kind: ContentKind, name: &str) -> Option<ContentDraft> {
     let mut source = Source { labels: labels(from), ..Source::default() };
     object(from, &[CONTENT], &mut source);
@@ -155,7 +155,7 @@ fn mounted(from: &Cursor<'_>, kind: ContentKind, into: &mut Draft) -> Option<Con
     if content.is_external {
         into.external.insert((kind.word(), content.name.clone()));
     }
-    // The path has the short name, as in Docker; an empty target stands for the name in the cluster.
+    // As in Docker, the default path uses the Compose key. An empty target would mean the name in the cluster.
     if file.target.is_empty() {
         file.target = key.to_owned();
     }

@@ -15,17 +15,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 use std::time::Duration;
 
-/// One reading of a project: its sources, and the results beside the objects.
+/// The state of one pass over a project: its inputs, and all results other than the objects.
 pub(super) struct Scope<'a> {
     pub(super) files: &'a Files,
     project: &'a Project,
-    /// The name of the stack, with which the names of its objects begin.
+    /// The stack name, which prefixes the names of its objects.
     stack: Option<String>,
     /// The variables in `.env`, if that file is known.
     defaults: BTreeMap<String, String>,
     /// The relative paths that services mount.
     pub(super) uses: RefCell<Uses>,
-    /// The storage for these paths. It depends on all services, so it is known only in a second reading.
+    /// How these paths are stored. This depends on all services, so it is only known in a second pass.
     pub(super) layout: Layout,
     diagnostics: RefCell<Vec<Diagnostic>>,
     refusals: Cell<usize>,
@@ -69,7 +69,7 @@ impl<'a> Scope<'a> {
         self.stack.as_deref()
     }
 
-    /// The name in the cluster of an object that has no name of its own.
+    /// The default name of an object in the cluster: its key, prefixed with the stack name.
     pub(super) fn scoped(&self, key: &str) -> String {
         self.stack.as_ref().map_or_else(|| key.to_owned(), |stack| format!("{stack}_{key}"))
     }
@@ -86,7 +86,7 @@ impl<'a> Scope<'a> {
         as_label(&self.scoped(key))
     }
 
-    /// The names of the services that their profiles leave out.
+    /// The names of the services that are disabled by their profiles.
     pub(super) fn disabled(&self) -> BTreeSet<String> {
         self.project.disabled.iter().map(|key| self.service_name(key)).collect()
     }
@@ -102,12 +102,12 @@ impl<'a> Scope<'a> {
         Found::Wanted
     }
 
-    /// Number of refusals until now.
+    /// The number of errors so far.
     pub(super) fn refusals(&self) -> usize {
         self.refusals.get()
     }
 
-    /// The remarks, and the files that are also needed.
+    /// Returns the diagnostics, and the files that still need to be loaded.
     pub(super) fn into_results(self) -> (Vec<Diagnostic>, BTreeSet<String>) {
         (self.diagnostics.into_inner(), self.needs.into_inner())
     }
@@ -198,7 +198,7 @@ impl<'a> Cursor<'a> {
         items.map(item).collect()
     }
 
-    /// The items of a list, or a single text as the only one.
+    /// The items of a list. A scalar is treated as a list of one.
     pub(super) fn one_or_many(&self) -> Vec<Self> {
         if self.node.text().is_some() { vec![self.clone()] } else { self.items() }
     }
@@ -216,7 +216,7 @@ impl<'a> Cursor<'a> {
         text
     }
 
-    /// A text that a function reads.
+    /// Parses a scalar with `read`.
     pub(super) fn parsed<T, E: ToString>(&self, read: impl FnOnce(&str) -> Result<T, E>) -> Option<T> {
         match read(self.text()?) {
             Ok(value) => Some(value),
@@ -227,17 +227,17 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// One or more texts that a function reads.
+    /// Parses a scalar or a list of scalars with `read`.
     pub(super) fn each<T, E: ToString>(&self, read: impl Fn(&str) -> Result<T, E>) -> Vec<T> {
         self.one_or_many().iter().filter_map(|item| item.parsed(&read)).collect()
     }
 
-    /// One or more texts.
+    /// A string or a list of strings.
     pub(super) fn texts(&self) -> Vec<String> {
         self.one_or_many().iter().filter_map(Self::text).map(str::to_owned).collect()
     }
 
-    /// A value of the model, by its name.
+    /// Parses an enum value of the model by name.
     pub(super) fn choice<T: Named>(&self) -> Option<T> {
         self.named(&T::ALL.iter().map(|value| (value.name(), *value)).collect::<Vec<_>>())
     }
@@ -263,7 +263,7 @@ impl<'a> Cursor<'a> {
         flag.unwrap_or_default()
     }
 
-    /// A whole number in the range of its type.
+    /// An integer that fits in `T`.
     pub(super) fn number<T: FromStr>(&self) -> Option<T> {
         self.parsed(|text| {
             let number = text.replace('_', "").parse::<T>();
@@ -276,7 +276,7 @@ impl<'a> Cursor<'a> {
         self.parsed(short::parse_duration)
     }
 
-    /// Names with values: a mapping, or a list of `NAME=VALUE`. A name may have no value.
+    /// Name-value pairs, from a mapping or a list of `NAME=VALUE`. The value is optional.
     pub(super) fn pairs(&self) -> Vec<(String, Option<String>)> {
         if matches!(self.node.value, Value::List(_)) {
             let pair = |text: String| match text.split_once('=') {
@@ -309,7 +309,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// A path on the machine that deploys the project, with its home directory in place of `~`.
+    /// A path on the deploying machine, with `~` expanded.
     pub(super) fn path(&self, text: &str) -> String {
         match (text.strip_prefix("~/"), self.scope.variable("HOME")) {
             (Some(rest), Some(home)) => format!("{}/{rest}", home.trim_end_matches('/')),
@@ -317,7 +317,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// The bytes of a file that must be there.
+    /// The contents of a required file.
     pub(super) fn file(&self, path: &str) -> Option<&'a [u8]> {
         match self.scope.find(path) {
             Found::Bytes(bytes) => Some(bytes),

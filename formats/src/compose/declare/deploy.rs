@@ -1,4 +1,4 @@
-//! `deploy`: number, placement, resources and replacement of a service's tasks.
+//! `deploy`: a service's replicas, placement, resources, and update and restart policies.
 
 use super::limits::{bytes, cpus, gpus, pids};
 use super::{Applied, Cursor, Draft, Key, object, shown};
@@ -7,7 +7,7 @@ use rswarm_control::model::{Constraint, ConstraintKey, Mode, Placement, Preferen
 use rswarm_control::model::{RestartCondition, RestartPolicy, UpdateConfig};
 use std::time::Duration;
 
-/// Keys of a service with the same meaning, which are older.
+/// The service-level keys: `deploy` and its legacy equivalents.
 pub(super) const KEYS: &[Key<Draft>] = &[
     ("deploy", Applied(|from, into| object(from, &[DEPLOY], into)), ""),
     ("restart", Applied(|from, into| into.legacy_restart = from.parsed(restart)), ""),
@@ -56,7 +56,7 @@ impl Kind {
         matches!(self, Self::ReplicatedJob | Self::GlobalJob)
     }
 
-    /// The mode with a number of tasks, if the file gives one.
+    /// The service mode, with the replica count if the file specifies one.
     pub(super) fn mode(self, from: &Cursor<'_>, replicas: Option<u32>) -> Mode {
         if replicas.is_some() && matches!(self, Self::Global | Self::GlobalJob) {
             from.refuse("a global service runs one task per node; remove the replica count");
@@ -123,7 +123,7 @@ fn generic_resources(from: &Cursor<'_>, into: &mut Draft) {
     }
 }
 
-/// A restart policy by Docker's older names.
+/// Parses a restart policy in the legacy `restart` syntax.
 fn restart(text: &str) -> Result<RestartPolicy, String> {
     let policy = |condition| RestartPolicy { condition, ..RestartPolicy::default() };
     let wrong = || {

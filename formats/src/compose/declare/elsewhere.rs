@@ -1,4 +1,4 @@
-//! Keys of a service that mean something only on a single machine, or that are read before the others.
+//! Service keys that only apply on a single host, or that are handled before the others.
 
 use super::api_socket;
 use super::{Applied, Cursor, Draft, Key, Noted, Only, Rejected, handled_elsewhere, no_op};

@@ -1,4 +1,4 @@
-//! Variables and labels, also those in files.
+//! Environment variables and labels, including those from files.
 
 use super::container::text;
 use super::cursor::{Cursor, Found};
@@ -12,7 +12,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
     ("label_file", Applied(label_file), ""),
 ];
 
-/// Reads `environment` and `env_file`. The first wins, and values in the files may refer to it.
+/// Reads `environment` and `env_file`. `environment` takes precedence, and values in the files may refer to it.
 pub(super) fn complete(from: &Cursor<'_>, into: &mut Draft) {
     let own = from.get("environment").map(|from| environment(&from)).unwrap_or_default();
     let known = |name: &str| from.scope.variable(name).map(str::to_owned).or_else(|| own.get(name)?.clone());
@@ -28,7 +28,7 @@ pub(super) fn complete(from: &Cursor<'_>, into: &mut Draft) {
     into.env.extend(own.into_iter().filter_map(|(name, value)| Some((name, value?))));
 }
 
-/// A variable without a value gets that of the machine that deploys, if it is set there.
+/// A variable without a value is taken from the deploying machine's environment, if it is set there.
 fn environment(from: &Cursor<'_>) -> BTreeMap<String, Option<String>> {
     let pairs = from.pairs();
     if pairs.iter().any(|(name, _)| name.is_empty()) {
@@ -41,7 +41,7 @@ fn environment(from: &Cursor<'_>) -> BTreeMap<String, Option<String>> {
     pairs.into_iter().map(resolve).collect()
 }
 
-/// A file of variables.
+/// An `env_file` entry.
 pub(super) struct EnvFile {
     path: String,
     is_required: bool,
@@ -60,7 +60,7 @@ fn label_file(from: &Cursor<'_>, into: &mut Draft) {
         let mut labels = BTreeMap::new();
         read(&item, &file, &|_| None, &mut labels);
         for (name, value) in labels {
-            // Labels in the project itself win.
+            // Labels in the Compose file take precedence.
             into.container.labels.entry(name).or_insert(value);
         }
     }
@@ -101,7 +101,7 @@ fn raw(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let lines = (1..).zip(text.lines().map(str::trim_start));
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-    // The text of the line may be a part of a password.
+    // Do not quote the line, which may contain part of a password.
     let pair = |(number, line): (usize, &str)| match line.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => Err(format!("line {number} is not NAME=VALUE")),

@@ -32,7 +32,7 @@ fn long_form(from: &Cursor<'_>) -> Option<HttpRoute> {
             false if value.is_null() => Vec::new(),
             false => value.texts(),
         };
-        // An empty allow list must not mean everybody.
+        // An empty allow list must not allow everyone.
         if values.is_empty() {
             value.refuse("a value is missing");
         }

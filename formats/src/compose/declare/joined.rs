@@ -1,4 +1,4 @@
-//! The networks that a service joins, and its names there.
+//! A service's network attachments and aliases.
 
 use super::names::{check_label, shown};
 use super::objects::{DEFAULT_NETWORK, NO_IPV6, find};
@@ -117,7 +117,7 @@ pub(super) fn complete(from: &Cursor<'_>, into: &mut Draft) {
     }
 }
 
-/// The networks with the service's names: the one in the file is the same on all of them.
+/// The service's networks with their aliases. Its Compose key is an alias on all of them.
 pub(super) fn joined(from: &Cursor<'_>, draft: &Draft, key: &str) -> Vec<Joined> {
     if draft.is_on_host {
         return vec![Joined { network: HOST_NETWORK.to_owned(), aliases: BTreeSet::new(), address: None }];
@@ -125,7 +125,7 @@ pub(super) fn joined(from: &Cursor<'_>, draft: &Draft, key: &str) -> Vec<Joined>
     let join = |(network, own): (&String, &Attachment)| {
         let network = draft.objects.networks.get(network)?.name.clone();
         let mut aliases: BTreeSet<String> = own.aliases.union(&draft.aliases).cloned().collect();
-        // A key such as `_base` is not a host name.
+        // A key such as `_base` is not a valid hostname.
         aliases.extend(
             key.split('.').all(|label| check_label("service", label).is_ok()).then(|| key.to_owned()),
         );

@@ -30,7 +30,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
     ("ulimits", Applied(ulimits), ""),
 ];
 
-/// Amounts by older keys.
+/// Resource settings from legacy keys.
 #[derive(Default)]
 pub(super) struct LegacyLimits {
     limits: Resources,
@@ -44,7 +44,7 @@ pub(super) struct LegacyLimits {
 }
 
 impl LegacyLimits {
-    /// Adds the amounts for which `deploy` has none.
+    /// Fills in the settings that `deploy` leaves unset.
     pub(super) fn complete(&self, from: &Cursor<'_>, into: &mut TaskResources) {
         let period = self.period.filter(|period| *period > 0).unwrap_or(100_000);
         let by_quota = self.quota.map_or(0, |quota| quota.saturating_mul(1_000_000_000) / period);
@@ -80,7 +80,7 @@ pub(super) fn bytes(from: &Cursor<'_>) -> u64 {
     from.parsed(short::parse_bytes).unwrap_or_default()
 }
 
-/// A number of processes; in Docker, -1 and 0 are no limit.
+/// A PID limit. As in Docker, -1 and 0 mean unlimited.
 pub(super) fn pids(from: &Cursor<'_>) -> Option<u64> {
     from.number::<i64>().map(|pids| u64::try_from(pids).unwrap_or(0))
 }
@@ -146,7 +146,7 @@ fn ulimits(from: &Cursor<'_>, into: &mut Draft) {
     }
 }
 
-/// The keys of limits for disks.
+/// The keys of `blkio_config`.
 pub(super) const BLKIO: &[Key<Bounds>] = &[
     ("device_read_bps", Applied(|from, into| rates(from, into, |bound, rate| bound.read_bps = rate)), ""),
     ("device_read_iops", Rejected, "limit the bytes instead, with `device_read_bps`"),
@@ -222,5 +222,5 @@ pub(super) fn gpus(from: &Cursor<'_>, into: &mut Draft) {
     }
 }
 
-/// The kind of NVIDIA's devices in CDI files.
+/// The CDI device kind of NVIDIA GPUs.
 const GPU: &str = "nvidia.com/gpu";

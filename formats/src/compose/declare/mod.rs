@@ -1,7 +1,7 @@
-//! The meaning of Compose files: from a merged project to the objects of the cluster.
+//! Translates a merged Compose project into cluster objects.
 //!
-//! Each key has its function in a table beside it. Names follow `docker stack deploy`: `STACK_KEY`, unless the file
-//! gives another.
+//! Tables map each key to its handler. Names follow `docker stack deploy`: `STACK_KEY`, unless the file specifies a
+//! name.
 
 mod api_socket;
 mod container;
@@ -42,7 +42,7 @@ use table::{Key, Meaning, handled_elsewhere, no_op, object};
 
 use Meaning::{Applied, Noted, Only, Rejected};
 
-/// The keys of a whole file.
+/// The top-level keys.
 const TOP: &[Key<()>] = &[
     ("configs", Applied(handled_elsewhere), ""),
     ("include", Applied(handled_elsewhere), ""),
@@ -159,7 +159,7 @@ fn place<'a>(top: &Cursor<'a>, section: &str, key: &str) -> Option<Cursor<'a>> {
     objects.into_iter().find(|(name, _)| *name == key).map(|(_, from)| from)
 }
 
-/// Adds to each service what others say about it.
+/// Applies the settings that services impose on each other, such as link aliases.
 fn relate(drafts: &mut BTreeMap<&str, Draft>) {
     let links: Vec<_> = drafts.values().flat_map(|draft| draft.links.clone()).collect();
     for (key, alias) in links {
@@ -200,11 +200,11 @@ pub struct KnownKey {
     pub path: String,
     /// The effect of the key.
     pub outcome: Outcome,
-    /// A remark, or the reason why the key has no effect or is refused.
+    /// A note, or the reason why the key is ignored or rejected.
     pub remark: String,
 }
 
-/// All keys of files, services and the other objects, and then those inside of them.
+/// All keys of files, services and other objects, followed by their nested keys.
 pub fn keys() -> Vec<KnownKey> {
     let mut inner = [
         known("networks.*.ipam.", &[objects::IPAM]),

@@ -20,7 +20,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
     ("volumes_from", Rejected, "name the volumes themselves under `volumes`"),
 ];
 
-/// A mount as the file has it.
+/// A mount as written in the file.
 #[derive(Default)]
 pub(super) struct Entry {
     kind: String,

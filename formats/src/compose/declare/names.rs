@@ -12,7 +12,7 @@ pub fn service_name(stack: &str, key: &str) -> String {
     as_label(&format!("{stack}_{key}"))
 }
 
-/// The name of a service or a network as a DNS label: dots become dashes, and the end of a long name a hash.
+/// Converts a service or network name to a DNS label: dots become dashes, and a long name is shortened with a hash.
 pub(super) fn as_label(name: &str) -> String {
     let label = name.replace('.', "-");
     match label.get(..LABEL_MAX - "-".len() - 8).filter(|_| label.len() > LABEL_MAX) {

@@ -1,7 +1,7 @@
-//! Numbers as YAML has them. Compose's strings stay as they are written.
+//! YAML number syntax. rswarm keeps Compose strings as they are written.
 
-/// The text that Docker's YAML library makes of an unquoted scalar, if it takes it for a number and writes it in
-/// another way: `288` for `0440`, `1.5` for `1.50`.
+/// Returns an unquoted scalar as Docker's YAML library would reformat it, if it parses as a number and the result
+/// differs: `288` for `0440`, `1.5` for `1.50`.
 pub(super) fn as_docker_reads(text: &str) -> Option<String> {
     let plain = text.replace('_', "");
     if !plain.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c)) {

@@ -9,18 +9,18 @@ use rswarm_control::model::{ContentKind, HOST_NETWORK, Labels, STACK_LABEL, Volu
 use rswarm_control::spelling::hint;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The network of services that name none.
+/// The network for services that do not specify one.
 pub(super) const DEFAULT_NETWORK: &str = "default";
-/// The prefix of a network's subnet: room for 4,000 addresses, since each service and each task takes one.
+/// The prefix length of a network's subnet: about 4,000 addresses, since each service and each task needs one.
 const PREFIX: u8 = 20;
 
-/// The note about all settings for IPv6. Services of a dual-stack network still reach each other.
+/// The warning for all IPv6 settings. Services on a dual-stack network can still reach each other.
 pub(super) const NO_IPV6: &str = "containers get IPv4 addresses only; published ports accept IPv6 clients";
 
 /// An object, under the name that it has in the cluster.
 pub(super) struct Object<T> {
     pub(super) name: String,
-    /// Whether the cluster has it already, and the file only refers to it.
+    /// Whether the object already exists in the cluster, and the file only refers to it.
     pub(super) is_external: bool,
     pub(super) value: T,
 }
@@ -29,7 +29,7 @@ pub(super) struct Object<T> {
 pub(super) struct Objects {
     pub(super) networks: BTreeMap<String, Object<NetworkSpec>>,
     pub(super) volumes: BTreeMap<String, Object<(VolumeSpec, VolumeScope)>>,
-    /// Contents without bytes exist already, or were refused.
+    /// The value is `None` if the secret or config is external or was rejected.
     pub(super) secrets: BTreeMap<String, Object<Option<ContentDraft>>>,
     pub(super) configs: BTreeMap<String, Object<Option<ContentDraft>>>,
     pub(super) services: BTreeSet<String>,
@@ -80,7 +80,7 @@ pub(super) fn labels(from: &Cursor<'_>) -> Labels {
     from.scope.stack().map(|stack| (STACK_LABEL.to_owned(), stack.to_owned())).into_iter().collect()
 }
 
-/// The name of an object in the cluster, and whether it exists there already.
+/// The name of an object in the cluster, and whether it is external.
 fn identity(from: &Cursor<'_>, key: &str) -> (String, bool) {
     let named = |from: &Cursor<'_>| from.get("name")?.text().map(str::to_owned);
     let external = from.get("external");
@@ -140,7 +140,7 @@ fn network(from: &Cursor<'_>, key: &str) -> Object<NetworkSpec> {
         if let Err(why) = check_label("network", &name) {
             from.refuse(why);
         }
-        // The network of the nodes has no driver of its own here.
+        // The host network has no separate driver in rswarm.
         if name == HOST_NETWORK {
             from.refuse("this name is reserved for the host network; add `external: true` to use it");
         }

@@ -30,7 +30,7 @@ pub(super) enum Storage {
     Immutable { is_file: bool },
     /// A volume. Uploads are merged into it unless it was imported.
     Volume { name: String, is_file: bool, is_imported: bool },
-    /// None, for this reason.
+    /// The path cannot be stored, for this reason.
     Rejected(String),
 }
 
@@ -44,7 +44,7 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    /// `prefix` is that of the stack's objects.
+    /// `prefix` is the name prefix of the stack's objects.
     pub(super) fn new(uses: &Uses, files: &Files, prefix: &str) -> Self {
         let (mut layout, existing) =
             (Self { prefix: prefix.to_owned(), ..Self::default() }, &files.existing.volumes);
@@ -54,7 +54,7 @@ impl Layout {
             layout.storage.insert(path.clone(), storage);
             layout.covered.insert(path.clone(), uses.iter().flat_map(|it| it.covered.clone()).collect());
         }
-        // The files of a directory stay visible in the one around it when its own mount is gone.
+        // When a directory's own mount is removed, its files stay visible through the parent directory's mount.
         for (name, is_imported) in existing {
             if let Some(path) = path_names::directory(prefix, name).filter(|path| layout.is_in_volume(path)) {
                 let storage =
@@ -80,7 +80,7 @@ impl Layout {
         self.storage.get(path)
     }
 
-    /// The paths inside a directory that have volumes, each with the rest of its path.
+    /// The paths under a directory that have their own volumes, each with its relative path.
     pub(super) fn nested<'a>(
         &'a self,
         outer: &'a [String],

@@ -88,7 +88,7 @@ pub(super) fn complete(service: &Cursor<'_>, into: &mut Draft) {
     }
 }
 
-/// Explains a volume when it is new, or when a read-only mount has one.
+/// Reports the volume to the user if it is new, or if it backs a read-only mount.
 fn describe(from: &Cursor<'_>, mount: &Relative, storage: &Storage, is_spread: bool) {
     let (Storage::Volume { name, .. }, source) = (storage, shown(&mount.source)) else { return };
     let existing = &from.scope.files.existing;
@@ -151,7 +151,7 @@ fn content(from: &Cursor<'_>, mount: &Relative, bytes: &[u8], into: &mut Draft) 
     let mut file =
         ContentFile { target: mount.target.clone(), mode: ContentFile::MODE, ..ContentFile::default() };
     match local {
-        // A stack from before modes were kept may rely on every user reading the file.
+        // A stack deployed before file modes were preserved may rely on the file being world-readable.
         Some(&Local::File { mode, uid, gid }) if files.existing.contents.get(&name) != Some(&false) => {
             (file.mode, file.uid, file.gid) = (mode & 0o777, uid, gid);
             draft.labels.insert(MOUNTED_FILE_LABEL.to_owned(), "true".to_owned());

@@ -8,19 +8,19 @@ const PATH_BYTES_MAX: usize = 48;
 /// A path in the project, without `.`, and with `..` only at its beginning.
 pub(super) type Components = Vec<String>;
 
-/// The volume of a directory or a file. `prefix` is that of the stack's objects.
+/// The volume name for a directory or file. `prefix` is the name prefix of the stack's objects.
 pub(super) fn volume(prefix: &str, path: &[String], is_file: bool) -> String {
     format!("{prefix}{}.{}", if is_file { "file" } else { "path" }, key(path))
 }
 
-/// The directory of a volume, if its name shows it.
+/// Recovers the directory from a volume's name, if possible.
 pub(super) fn directory(prefix: &str, name: &str) -> Option<Components> {
     let path: Components =
         name.strip_prefix(prefix)?.strip_prefix("path.")?.split('.').map(str::to_owned).collect();
     (!path.contains(&String::new()) && volume(prefix, &path, false) == name).then_some(path)
 }
 
-/// The config or secret of a file: the stack's prefix with the end of the path as it was written.
+/// The config or secret name for a file: the stack's prefix, followed by the end of the path as written.
 pub(super) fn content(prefix: &str, path: &str) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '-' };
     let path: String = path.chars().map(plain).collect();
@@ -38,7 +38,7 @@ pub(super) fn display(path: &[String]) -> String {
     }
 }
 
-/// The rest of `inner`, if it lies within `outer`.
+/// The path of `inner` relative to `outer`, if it is inside `outer`.
 pub(super) fn inside(outer: &[String], inner: &[String]) -> Option<String> {
     inner
         .strip_prefix(outer)
@@ -57,7 +57,7 @@ pub(super) fn components(path: &str) -> Components {
     components
 }
 
-/// A name that no other path has.
+/// A name that is unique to the path.
 fn key(path: &[String]) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
     let joined = path.join(".");

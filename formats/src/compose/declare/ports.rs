@@ -71,7 +71,7 @@ fn short(text: &str) -> Result<Port, String> {
     })
 }
 
-/// The single ports of two ranges, of which the second may have one port for all.
+/// Expands the published and target ranges into single ports. All published ports may share one target.
 fn expanded(port: &Port) -> Result<Vec<PortSpec>, String> {
     let host_ip = host_ip(&port.address)?;
     let spec = |published, target| PortSpec {

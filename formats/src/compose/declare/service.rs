@@ -36,12 +36,12 @@ pub(super) const SERVICE: &[&[Key<Draft>]] = &[
 /// The label with the image as the file names it, which Docker's tools look for.
 const IMAGE: &str = "com.docker.stack.image";
 
-/// A service while it is read.
+/// A service that is being parsed.
 pub(super) struct Draft {
     pub(super) objects: Rc<Objects>,
     pub(super) container: ContainerSpec,
     pub(super) has_image: bool,
-    /// Whether the image's entrypoint is dropped, so that the command is the whole program.
+    /// Whether the image's entrypoint is cleared, so that the command runs on its own.
     pub(super) drops_entrypoint: bool,
     pub(super) env: BTreeMap<String, String>,
     pub(super) resources: TaskResources,
@@ -56,11 +56,11 @@ pub(super) struct Draft {
     pub(super) update: UpdateConfig,
     pub(super) rollback: UpdateConfig,
     pub(super) endpoint: EndpointSpec,
-    /// The services for which this one waits, by their keys in the file.
+    /// The services that this one depends on, by Compose key.
     pub(super) waits: BTreeMap<String, Condition>,
-    /// Those of them that may fail.
+    /// The dependencies that are allowed to fail.
     pub(super) optional: BTreeSet<String>,
-    /// Other services by their keys in the file, with the names that this one has for them.
+    /// Linked services by Compose key, each with the alias that this service uses for it.
     pub(super) links: Vec<(String, String)>,
     pub(super) is_on_host: bool,
     /// The networks by their keys in the file.
@@ -73,7 +73,7 @@ pub(super) struct Draft {
     pub(super) contents: Vec<ContentDraft>,
     pub(super) external: BTreeSet<(&'static str, String)>,
     pub(super) create_paths: BTreeSet<String>,
-    /// Bind mounts of relative paths, which wait for the other keys.
+    /// Bind mounts of relative paths, which are processed after the other keys.
     pub(super) relative: Vec<path_mounts::Relative>,
     on_node_loss: Option<OnNodeLoss>,
     /// The declared fields.
@@ -83,7 +83,7 @@ pub(super) struct Draft {
 /// The fields that every service of a stack declares.
 const ALWAYS: [&str; 3] = ["labels", "container-labels", "networks"];
 
-/// The fields that a service declares, and the keys that give them. Others stay as they were set by hand.
+/// The fields that a service can declare, and the keys that set them. Undeclared fields keep their manually set values.
 const FIELDS: &[(&str, &str)] = &[
     ("args", "command"),
     ("bounds", "blkio_config memswap_limit pids_limit storage_opt deploy.resources.limits.pids"),
@@ -145,7 +145,7 @@ fn has(from: &Cursor<'_>, path: &str) -> bool {
     path.split('.').try_fold(from.clone(), |at, key| at.get(key)).is_some()
 }
 
-/// Reads a service, without what other services say about it.
+/// Reads a service, without the settings that other services impose on it.
 pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
     let given = FIELDS.iter().filter(|(_, paths)| paths.split(' ').any(|path| has(from, path)));
     let mut draft = Draft {

@@ -5,14 +5,14 @@ use super::Cursor;
 use crate::files::Outcome;
 use rswarm_control::spelling::hint;
 
-/// A key, its meaning, and a remark. For users, the remark is the reason why the key has no effect, or is refused.
+/// A key, how it is handled, and a note that tells users why the key is ignored or rejected.
 pub(super) type Key<T> = (&'static str, Meaning<T>, &'static str);
 
-/// The meaning of a key in an object that is read into a `T`.
+/// How a key is handled in an object that is parsed into a `T`.
 pub(super) enum Meaning<T> {
     /// A function applies the value.
     Applied(fn(&Cursor<'_>, &mut T)),
-    /// The value has no effect, and does no harm.
+    /// The value is ignored, which is harmless.
     Noted,
     /// These values match the default behavior. Any other is rejected.
     Only(&'static [&'static str]),
@@ -21,7 +21,7 @@ pub(super) enum Meaning<T> {
 }
 
 impl<T> Meaning<T> {
-    /// The meaning for the manual.
+    /// The outcome shown in the manual.
     pub(super) fn outcome(&self) -> Outcome {
         match self {
             Self::Applied(_) => Outcome::Applied,
@@ -37,7 +37,7 @@ pub(super) fn handled_elsewhere<T>(_: &Cursor<'_>, _: &mut T) {}
 /// For keys that are accepted but need no action.
 pub(super) fn no_op<T>(_: &Cursor<'_>, _: &mut T) {}
 
-/// Reads a mapping by the tables of its keys. Keys that begin with `x-` belong to other programs.
+/// Reads a mapping using its key tables. Extension keys (`x-`) are skipped.
 pub(super) fn object<T>(from: &Cursor<'_>, tables: &[&[Key<T>]], into: &mut T) {
     for (name, value) in from.entries() {
         if name.starts_with("x-") {

@@ -14,7 +14,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
     ("links", Applied(links), "as `depends_on`; an alias becomes a network alias of the other service"),
 ];
 
-/// A service for which another one waits.
+/// A `depends_on` entry.
 pub(super) struct Wait {
     condition: Condition,
     is_required: bool,
@@ -51,7 +51,7 @@ fn depends_on(from: &Cursor<'_>, into: &mut Draft) {
     for (key, value) in from.entries() {
         let mut wait = Wait { condition: Condition::default(), is_required: true };
         object(&value, &[WAIT], &mut wait);
-        // A service of a profile that is not wanted is absent.
+        // A service whose profile is inactive is absent.
         let is_absent = !wait.is_required && !into.objects.services.contains(key);
         if !is_absent && is_service(&value, key, into) {
             into.waits.insert(key.to_owned(), wait.condition);

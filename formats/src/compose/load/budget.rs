@@ -14,7 +14,7 @@ pub const DEPTH_MAX: usize = 100;
 pub struct Size {
     pub nodes: usize,
     pub bytes: usize,
-    /// The number of lists and mappings around its deepest value.
+    /// The nesting depth of its deepest value.
     pub depth: usize,
 }
 

@@ -1,7 +1,7 @@
-//! Files of variables as Compose reads them (`.env`, `env_file`): quotes, comments, `export`, and variables
-//! in values. The rules of `docker run --env-file` are others.
+//! Parses env files as Compose does (`.env`, `env_file`): quotes, comments, `export` and interpolation.
+//! `docker run --env-file` uses different rules.
 //!
-//! Errors show no text of the file, since it may be a part of a password or a key.
+//! Errors never quote the file, since it may contain passwords or keys.
 
 use super::interpolate::{Used, Value, expand};
 use super::text;
@@ -12,8 +12,8 @@ pub fn variables(text: &[u8]) -> Result<BTreeMap<String, String>, String> {
     variables_over(text, &BTreeMap::new())
 }
 
-/// The variables of a file whose values may use those that are `known`. A name without a value stands for the
-/// known variable of that name.
+/// Parses a file whose values may reference the `known` variables. A name without a value inherits the known variable
+/// of that name.
 pub fn variables_over(
     text: &[u8],
     known: &BTreeMap<String, String>,
@@ -21,8 +21,8 @@ pub fn variables_over(
     variables_noting(text, known, &mut Vec::new())
 }
 
-/// As [`variables_over`]. Adds the lines with variables that are not set to `unset`: these became nothing, perhaps
-/// because a password has a dollar sign.
+/// Like [`variables_over`], and adds the lines that reference unset variables to `unset`. Those references expand to
+/// nothing, and may be unintended, as when a password contains a dollar sign.
 pub fn variables_noting(
     text: &[u8],
     known: &BTreeMap<String, String>,
@@ -61,7 +61,7 @@ pub(crate) fn add_variables(
     }
 }
 
-/// Reads the variable at the beginning of a text, and returns the text after it.
+/// Parses the variable at the start of `text`, and returns the remaining input.
 fn variable<'t>(
     text: &'t str,
     known: Value<'_>,
@@ -103,8 +103,7 @@ fn variable<'t>(
     Ok(rest)
 }
 
-/// The text up to the closing quote, and the rest after the end of its line. A backslash before the quote
-/// makes it a part of the text.
+/// Returns the text up to the closing quote, and the input after the end of that line. A backslash escapes the quote.
 fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
     let (mut value, mut escaped) = (String::new(), false);
     for (index, c) in text.char_indices() {
@@ -129,7 +128,7 @@ fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
     Err(format!("the quote {quote} that opens the value is not closed"))
 }
 
-/// The text with its escapes: those of a shell's `echo`, and `\$` for a dollar sign.
+/// Expands escape sequences: those of a shell's `echo`, and `\$` for a dollar sign.
 fn unescaped(text: &str) -> String {
     let (mut out, mut chars) = (String::new(), text.chars().peekable());
     while let Some(c) = chars.next() {
@@ -147,7 +146,7 @@ fn unescaped(text: &str) -> String {
             'v' => '\x0b',
             '\\' | '"' => next,
             '$' => {
-                // The dollar sign is doubled because variables are read next.
+                // Double the dollar sign, because interpolation runs next.
                 out.push('$');
                 '$'
             }

@@ -16,7 +16,7 @@ struct Source<'s> {
 }
 
 impl Loader<'_> {
-    /// Gives the services of a file the keys of those that they extend.
+    /// Resolves `extends` for all services in a file.
     pub(super) fn extend(&mut self, file: &str, tree: &mut Node, before: Option<&Node>, scope: &Scope) {
         let source = Source { file, tree, before };
         let services = source.tree.get("services").map(Node::entries).unwrap_or_default();
@@ -35,8 +35,8 @@ impl Loader<'_> {
         }
     }
 
-    /// A service with all keys that it takes over. `from` is the place that names it, and `chain` are the
-    /// services that extend it.
+    /// A service with all its inherited keys. `from` is the location that references it, and `chain` lists the services
+    /// that extend it.
     fn extended(
         &mut self,
         source: &Source<'_>,
@@ -47,7 +47,7 @@ impl Loader<'_> {
     ) -> Option<Node> {
         let Some(own) = service(source.tree, name) else {
             let earlier = source.before.and_then(|tree| service(tree, name));
-            // It may be in a file that is not there yet.
+            // It may be in a file that has not been loaded yet.
             if earlier.is_none() && self.needs.is_empty() {
                 let text = format!("`{}` has no service `{name}` that can be extended", source.file);
                 self.refuse(from, &[], text);
@@ -86,7 +86,7 @@ impl Loader<'_> {
         self.merged(base?, own, &["services", name])
     }
 
-    /// The tree of a file from which services are taken.
+    /// The tree of a file that `extends` refers to.
     fn source(&mut self, file: &str, scope: &Scope, from: &At) -> Option<Rc<Node>> {
         let key = (scope.number, file.to_owned());
         if let Some(tree) = self.sources.get(&key) {

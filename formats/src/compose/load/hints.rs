@@ -3,7 +3,7 @@
 
 use super::text::SyntaxError;
 
-/// The mistake behind an error that a parser found in a line, if it is a common one.
+/// Identifies the typo that caused a parser error on a line, if it is a common one.
 pub fn mistake(text: &str, line: usize) -> Option<SyntaxError> {
     let lines: Vec<&str> = text.lines().collect();
     let first = lines.iter().position(|line| !line.trim().is_empty())?;
@@ -45,7 +45,7 @@ pub fn missing_space(line: &str) -> Option<String> {
         .then(|| format!("a space is missing after the colon; write `{key}: {}`", value.trim()))
 }
 
-/// Whether a text has a character that looks like a space and separates no words, such as a no-break space.
+/// Whether the text contains whitespace that YAML does not treat as a separator, such as a no-break space.
 pub fn has_odd_space(text: &str) -> bool {
     text.chars().any(|c| c.is_whitespace() && !c.is_ascii())
 }

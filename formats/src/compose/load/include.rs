@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 const CHAIN_MAX: usize = 32;
 /// The maximum number of `include` entries in a project.
 const INCLUDES_MAX: usize = 1000;
-/// The parts of a file that an including one gets.
+/// The sections that are imported from an included file.
 const SECTIONS: [&str; 6] = ["services", "networks", "volumes", "secrets", "configs", "models"];
 
 impl Loader<'_> {
@@ -64,12 +64,12 @@ impl Loader<'_> {
         self.model(&names, &scope, including)
     }
 
-    /// The variables of an included file: those of the including one win over its own.
+    /// The variables for an included file. The including file's variables take precedence.
     fn variables(&mut self, entry: &Node, folder: &str, scope: &Scope) -> Option<BTreeMap<String, String>> {
         let given = entry.get("env_file");
         let names = match given {
             Some(_) => self.names(given, scope, &entry.at)?,
-            // The project's own `.env` is known to the including file.
+            // The including file has already loaded the project's own `.env`.
             None if folder.is_empty() => Vec::new(),
             None => vec![paths::joined(folder, ".env")],
         };
@@ -93,7 +93,7 @@ impl Loader<'_> {
         is_complete.then_some(variables)
     }
 
-    /// The names of files in a text or a list, for the project.
+    /// The file names in a string or a list, relative to the project.
     fn names(&mut self, paths: Option<&Node>, scope: &Scope, from: &At) -> Option<Vec<String>> {
         let paths = paths.map(listed).unwrap_or_default().iter().filter_map(Node::text);
         let names: Vec<String> = paths.map(|path| paths::joined(&scope.folder, path)).collect();
@@ -102,7 +102,7 @@ impl Loader<'_> {
     }
 }
 
-/// The items of a list, or the value itself if it stands for a list of one.
+/// The items of a list. A single value is treated as a list of one.
 fn listed(node: &Node) -> &[Node] {
     match &node.value {
         Value::Null => &[],

@@ -1,6 +1,6 @@
-//! Variables in texts, in the forms that Compose knows: `$V`, `${V}`, `${V:-default}`, `${V-default}`,
-//! `${V:?reason}`, `${V?reason}`, `${V:+other}`, `${V+other}`, with variables in the words again, and `$$`
-//! for a dollar sign. With a colon, an empty variable counts as unset. A `$` that begins none of these is kept.
+//! Compose variable interpolation: `$V`, `${V}`, `${V:-default}`, `${V-default}`, `${V:?reason}`, `${V?reason}`,
+//! `${V:+other}` and `${V+other}`, which may be nested, and `$$` for a literal dollar sign. With a colon, an empty
+//! variable is treated as unset. Any other `$` is kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,19 +9,19 @@ const DEPTH_MAX: usize = 30;
 /// The maximum length of an expanded string.
 const BYTES_MAX: usize = 16 << 20;
 
-/// The variables that texts have used so far.
+/// The variables referenced so far.
 #[derive(Debug, Default)]
 pub struct Used {
     /// All of them, with their values.
     pub values: BTreeMap<String, Option<String>>,
-    /// Those that are unset and have no default: they became nothing.
+    /// Those that are unset and have no default, and so expanded to an empty string.
     pub unset: BTreeSet<String>,
 }
 
 /// Finds the value of a variable.
 pub type Value<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// The text with the values of its variables.
+/// Interpolates the variables in a string.
 pub fn expand(text: &str, value: Value<'_>, used: &mut Used) -> Result<String, String> {
     Expansion { value, used }.text(text, 0)
 }
@@ -59,7 +59,7 @@ impl Expansion<'_> {
         Ok(out)
     }
 
-    /// The value of what stands between `${` and `}`.
+    /// Evaluates the expression between `${` and `}`.
     fn braced(&mut self, inside: &str, depth: usize) -> Result<String, String> {
         let (name, form) = inside.split_at(name_length(inside));
         if name.is_empty() {
@@ -116,9 +116,9 @@ fn name_length(text: &str) -> usize {
     }
 }
 
-/// The place of the brace that ends a variable whose opening brace stands before the text. As in compose-go
-/// (`template/template.go`), every brace counts except one right after an opening brace, and the last one in the line
-/// ends a variable whose braces are not balanced.
+/// Finds the closing brace of a variable, given the text after its opening brace. As in compose-go
+/// (`template/template.go`), every brace is counted except one right after an opening brace. If the braces are
+/// unbalanced, the last one in the line closes the variable.
 fn closing(text: &str) -> Option<usize> {
     let (mut bytes, mut open) = (text.bytes().enumerate(), 1);
     while let Some((index, byte)) = bytes.next() {

@@ -1,5 +1,5 @@
-//! The tags `!reset` and `!override`, which say how a value is merged. Values are found by their places, so
-//! that marks follow the copies that anchors and `extends` make.
+//! The `!reset` and `!override` tags, which control how a value is merged. Tags are keyed by source location, so they
+//! also apply to the copies that anchors and `extends` make.
 
 use crate::compose::tree::{At, Node, Value};
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ impl Marks {
         self.0.get(&(node.at.file.clone(), node.at.line, node.at.column)).copied()
     }
 
-    /// Removes the values that are marked so, with their keys.
+    /// Removes the values tagged `!reset`, along with their keys.
     pub fn remove_reset(&self, node: &mut Node) {
         if self.0.is_empty() {
             return;

@@ -6,10 +6,10 @@ use crate::compose::tree::{At, Key, Node, Value};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-/// Two values that have no common form.
+/// Two values whose types cannot be merged.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MergeConflict {
-    /// The place of the later value.
+    /// The location of the later value.
     pub at: At,
     /// Its keys.
     pub path: Vec<String>,
@@ -89,7 +89,7 @@ fn merge_entries(
     Ok(base)
 }
 
-/// The items without those that a later one with the same identity replaces.
+/// Deduplicates items by identity. Later items replace earlier ones.
 fn distinct(items: Vec<Node>, identity: fn(&Node) -> Option<String>) -> Vec<Node> {
     let (mut kept, mut indexes) = (Vec::new(), BTreeMap::<String, usize>::new());
     for item in items {

@@ -1,5 +1,5 @@
-//! Paths in files, as texts. All paths of a project are relative to the folder of its first file; those that
-//! another file gives are rewritten when it is read.
+//! Lexical path handling. All paths in a project are relative to the directory of its first file; paths from other
+//! files are rewritten when they are loaded.
 
 use crate::compose::tree::{Node, Value};
 
@@ -22,7 +22,7 @@ fn normalized(path: &str) -> String {
     }
 }
 
-/// The folder of a file; nothing for the folder of the first file.
+/// The directory of a file; empty for the directory of the first file.
 pub fn folder(path: &str) -> &str {
     match path.rsplit_once('/') {
         Some(("", _)) => "/",
@@ -31,7 +31,7 @@ pub fn folder(path: &str) -> &str {
     }
 }
 
-/// A path that a file in `folder` gives, for the project.
+/// Converts a path relative to `folder` into one relative to the project.
 pub fn joined(folder: &str, path: &str) -> String {
     if is_remote(path) {
         path.to_owned()
@@ -42,7 +42,7 @@ pub fn joined(folder: &str, path: &str) -> String {
     }
 }
 
-/// Whether a name is an address of something that is not on this computer.
+/// Whether a path is a remote URL.
 pub fn is_remote(path: &str) -> bool {
     path.contains("://") || path.starts_with("git@") || path.starts_with("oci:")
 }
@@ -80,7 +80,7 @@ fn move_path(folder: &str, node: &mut Node) {
     }
 }
 
-/// Moves a path that a name without `./` could be mistaken for.
+/// Rebases a mount source, keeping a `./` prefix so that it is not mistaken for a volume name.
 fn move_source(folder: &str, node: &mut Node) {
     move_path(folder, node);
     if let Value::Text { text, .. } = &mut node.value
@@ -129,7 +129,7 @@ fn each_entry(root: &mut Node, section: &str, change: impl Fn(&mut Node)) {
     });
 }
 
-/// Changes the items of a list, or the value itself if it stands for a list of one.
+/// Applies `change` to the items of a list. A single value is treated as a list of one.
 fn each_item(node: &mut Node, change: impl Fn(&mut Node)) {
     match &mut node.value {
         Value::List(items) => items.iter_mut().for_each(change),

@@ -7,8 +7,8 @@ use crate::files::Outcome;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Loader<'_> {
-    /// Removes the services that no wanted profile has, and returns their keys. The profiles of the services that a
-    /// command names are wanted too. Removes the key `profiles` from the others.
+    /// Removes the services that have no active profile, and returns their keys. Naming a service on the command line
+    /// activates its profiles. Strips the `profiles` key from the remaining services.
     pub(super) fn select(&mut self, root: &mut Node, options: &Options) -> BTreeSet<String> {
         let services = root.get_mut("services").map(|services| &mut services.value);
         let Some(Value::Map(services)) = services else { return BTreeSet::new() };
@@ -34,7 +34,7 @@ impl Loader<'_> {
         absent.into_keys().collect()
     }
 
-    /// Removes the dependencies that a service can do without, and refuses the others.
+    /// Removes optional dependencies on disabled services, and rejects required ones.
     fn without_absent(&mut self, name: &str, service: &mut Node, absent: &BTreeMap<String, String>) {
         let Some(needed) = service.get_mut("depends_on") else { return };
         if let Value::Map(entries) = &mut needed.value {

@@ -1,22 +1,22 @@
-//! The ways in which Compose merges the keys of its files, as its specification lists them.
+//! The merge rules of the Compose specification.
 
 use crate::compose::tree::{Key, Node, Value};
 
-/// The way in which the values of a key are merged.
+/// How the values of a key are merged.
 pub enum Rule {
-    /// Mappings by key, lists one after the other, texts by the later one.
+    /// Mappings are merged by key, lists are concatenated, and the later scalar wins.
     Plain,
     /// The later value replaces the earlier one.
     Replaced,
     /// The later value replaces the earlier one unless both are mappings.
     Either,
-    /// Lists whose later items replace earlier ones with the same identity. A text is a list of one.
+    /// Lists in which later items replace earlier ones with the same identity. A scalar is a list of one.
     Distinct(fn(&Node) -> Option<String>),
     /// Mappings, or lists of `KEY=VALUE`.
     Pairs,
-    /// Mappings, or lists of their keys, which mean these values.
+    /// Mappings, or lists of keys, each of which gets these default values.
     Names(&'static [(&'static str, &'static str)]),
-    /// Mappings, or the text of this key.
+    /// Mappings, or a scalar that is shorthand for this key.
     Long(&'static str),
     /// Mappings that are merged only if this key has the same value.
     SameKind(&'static str),
@@ -25,7 +25,7 @@ pub enum Rule {
 /// The rule for the value at a path.
 pub fn rule(path: &[&str]) -> Rule {
     match path.split_last() {
-        // `A:` in `environment` stands for a variable of the shell, not for nothing.
+        // `A:` in `environment` refers to a shell variable, so it is not an absent value.
         Some((_, parent)) if matches!(of(parent), Rule::Pairs) => Rule::Replaced,
         _ => of(path),
     }
@@ -70,7 +70,7 @@ fn of_service(path: &[&str]) -> Rule {
 }
 
 impl Rule {
-    /// The value in the form in which two values of this key can be merged.
+    /// Normalizes a value so that it can be merged.
     pub fn form(&self, node: Node) -> Node {
         let Node { at, value } = node;
         let value = match (self, value) {
@@ -113,7 +113,7 @@ fn named(item: Node, values: &[(&str, &str)]) -> Option<(Key, Node)> {
     Some((key(item.text()?), node(entries)))
 }
 
-/// The items `NAME:VALUE` that say the same as an entry.
+/// Converts a mapping entry to the equivalent `NAME:VALUE` items.
 fn lines((key, value): (Key, Node)) -> Vec<Node> {
     let values = if value.items().is_empty() { std::slice::from_ref(&value) } else { value.items() };
     let lines = values.iter().filter_map(Node::text).map(|text| format!("{}:{text}", key.name));
@@ -149,7 +149,7 @@ fn mount(item: &Node) -> Option<String> {
     let Some(short) = item.text() else {
         return item.get("target").and_then(text);
     };
-    // The first colon of a path such as `C:\data` does not end it.
+    // The colon in a path such as `C:\data` is not a separator.
     let drive = if short.get(1..3) == Some(":\\") { 2 } else { 0 };
     let mut parts = short[drive..].split(':');
     let first = parts.next()?;

@@ -1,5 +1,4 @@
-//! Bytes of a file as text, as editors save them: with a byte order mark, as UTF-16, with the line ends of
-//! Windows.
+//! Decodes a file as editors may save it: with a byte order mark, as UTF-16, or with CRLF line endings.
 
 /// Largest file, in bytes.
 const BYTES_MAX: usize = 4 << 20;
@@ -19,7 +18,7 @@ impl SyntaxError {
     }
 }
 
-/// The text without its byte order mark, whose lines end with a line feed.
+/// Decodes the text, removing the byte order mark and normalizing line endings to LF.
 pub fn decoded(bytes: &[u8]) -> Result<String, SyntaxError> {
     if bytes.len() > BYTES_MAX {
         return Err(SyntaxError::new(

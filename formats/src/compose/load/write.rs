@@ -1,4 +1,4 @@
-//! A tree as YAML that [`load`](super::load) reads back to the same tree.
+//! Serializes a tree as YAML that [`load`](super::load) reads back to the same tree.
 
 use crate::compose::tree::{Key, Node, Value};
 use std::fmt::Write as _;
@@ -35,8 +35,8 @@ pub fn write_unresolved(root: &Node) -> String {
     out
 }
 
-/// Whether YAML reads the text as this string if it stands in a line without quotes. Numbers and words such
-/// as `yes` do: a [`Node`] keeps their text.
+/// Whether the string can be written as a plain (unquoted) scalar. Numbers and words such as `yes` can, because a
+/// [`Node`] keeps their text.
 pub fn is_plain(text: &str) -> bool {
     let begins_well = match text.as_bytes() {
         [] => false,
@@ -52,12 +52,12 @@ pub fn is_plain(text: &str) -> bool {
         && text.chars().all(is_harmless)
 }
 
-/// Whether YAML reads the text as nothing.
+/// Whether YAML parses the text as null.
 pub fn is_null(text: &str) -> bool {
     matches!(text, "" | "~" | "null" | "Null" | "NULL")
 }
 
-/// Whether the text begins as `--flag` does, and not as the mark between documents.
+/// Whether the text starts like `--flag`, as opposed to the document separator `---`.
 fn is_flag(text: &str) -> bool {
     text.strip_prefix("--").is_some_and(|name| name.starts_with(|c: char| c.is_ascii_alphanumeric()))
 }
@@ -70,13 +70,13 @@ fn indent(out: &mut String, columns: usize) {
     out.extend(std::iter::repeat_n(' ', columns));
 }
 
-/// Writes the entries of a mapping. The first one goes on in the line, if that line has `begun`.
+/// Writes the entries of a mapping. If `begun` is set, the first entry continues the current line.
 fn write_entries(out: &mut String, entries: &[(Key, Node)], column: usize, mut begun: bool) {
     for (key, value) in entries {
         if !std::mem::take(&mut begun) {
             indent(out, column);
         }
-        // A plain `<<` would take over the entries of its value.
+        // An unquoted `<<` would be a merge key.
         match is_plain(&key.name) && key.name != "<<" {
             true => out.push_str(&key.name),
             false => write_quoted(out, &key.name),
@@ -102,7 +102,7 @@ fn write_items(out: &mut String, items: &[Node], column: usize) {
     }
 }
 
-/// Writes what stands after a key or a dash, with the end of the line. Further lines begin at `column`.
+/// Writes the value after a key or a dash, and ends the line. Continuation lines start at `column`.
 fn write_value(out: &mut String, node: &Node, column: usize) {
     match &node.value {
         Value::Null => out.push_str(" null\n"),
@@ -130,7 +130,7 @@ fn write_value(out: &mut String, node: &Node, column: usize) {
     }
 }
 
-/// Whether a block shows the text as it is: it has several lines, none of which begins or ends with a space.
+/// Whether a block scalar preserves the text: it has several lines, none of which starts or ends with a space.
 fn is_block(text: &str) -> bool {
     let text = text.strip_suffix('\n').unwrap_or(text);
     text.contains('\n')

@@ -1,5 +1,4 @@
-//! The text of one file as a tree, with anchors and merge keys (`<<`) resolved. Only this file knows the
-//! parser.
+//! Parses one file into a tree, resolving anchors and merge keys (`<<`). Only this module uses the YAML parser.
 
 use super::budget::{Budget, DEPTH_MAX, Size};
 use super::hints;
@@ -12,7 +11,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-/// The trees of the documents in a text. There is at least one: an empty text is null.
+/// Parses each YAML document into a tree. There is at least one: empty input is null.
 pub fn parse(
     file: &Arc<str>,
     text: &str,
@@ -38,13 +37,13 @@ struct Builder<'a> {
     file: &'a Arc<str>,
     budget: &'a mut Budget,
     marks: &'a mut Marks,
-    /// The lists and mappings that have begun, the outermost first.
+    /// The open lists and mappings, outermost first.
     frames: Vec<Frame>,
     anchors: BTreeMap<usize, (Node, Size)>,
     documents: Vec<Node>,
 }
 
-/// A list or a mapping that has begun, with the number of its anchor or 0.
+/// An open list or mapping, with its anchor ID or 0.
 enum Frame {
     List { at: At, anchor: usize, items: Vec<Node> },
     Map { at: At, anchor: usize, entries: Entries },
@@ -57,7 +56,7 @@ struct Entries {
     lines: BTreeMap<String, usize>,
     /// The key whose value comes next.
     next: Option<Next>,
-    /// Mappings whose entries are taken over, the most important first.
+    /// The mappings merged in with `<<`, highest precedence first.
     merged: Vec<Node>,
 }
 
@@ -70,7 +69,7 @@ enum Next {
 /// The meaning of a tag.
 #[derive(PartialEq)]
 enum Meaning {
-    /// None that a scalar's text does not show.
+    /// The tag adds nothing to the scalar's text.
     Nothing,
     Text,
     Mark(Mark),
@@ -138,7 +137,7 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// Remembers a mark, and refuses tags that mean nothing in a Compose file.
+    /// Records a merge tag, and rejects tags that are not valid in a Compose file.
     fn meaning(&mut self, tag: Option<&Tag>, at: &At) -> Result<Meaning, SyntaxError> {
         let Some(tag) = tag else {
             return Ok(Meaning::Nothing);
@@ -162,7 +161,7 @@ impl Builder<'_> {
         Ok(meaning)
     }
 
-    /// Adds a value that is whole.
+    /// Adds a completed value.
     fn add(&mut self, node: Node, anchor: usize) -> Result<(), SyntaxError> {
         let line = node.at.line;
         let bytes = node.text().map_or(0, str::len);
@@ -176,7 +175,7 @@ impl Builder<'_> {
         self.place(node, line)
     }
 
-    /// Puts a value where it belongs. `line` is the line where it is used.
+    /// Inserts a value into its parent. `line` is the line where it is used.
     fn place(&mut self, node: Node, line: usize) -> Result<(), SyntaxError> {
         match self.frames.last_mut() {
             Some(Frame::List { items, .. }) => items.push(node),
@@ -236,8 +235,7 @@ impl Entries {
         Ok(())
     }
 
-    /// The entries with those that are taken over. A mapping's own entries win, then those of the first
-    /// source.
+    /// All entries, including merged ones. The mapping's own entries take precedence, followed by the earliest source.
     fn whole(mut self) -> Vec<(Key, Node)> {
         for source in self.merged {
             let Value::Map(entries) = source.value else { continue };

@@ -1,4 +1,4 @@
-//! The program of a container, its mounts and its checks.
+//! A container's command, mounts and health checks.
 
 use super::profile;
 use crate::docker::fields::Fields;
@@ -53,7 +53,7 @@ fn env(from: &mut Fields) -> Vec<EnvVar> {
 }
 
 fn mount(from: &mut Fields, before: &[Mount]) -> Option<Mount> {
-    // It is about machines that are not Linux.
+    // This only applies to non-Linux hosts.
     from.skip(&["Consistency"]);
     let source = from.text("Source").unwrap_or_default();
     let target = from.text("Target").unwrap_or_default();
@@ -120,7 +120,7 @@ fn volume(from: &mut Fields) -> (bool, VolumeSpec) {
     (from.flag("NoCopy"), VolumeSpec { labels: from.pairs("Labels"), options })
 }
 
-/// A duration other than zero, which stands for the default.
+/// A nonzero duration. Zero selects the default.
 fn time(from: &mut Fields, key: &str) -> Option<Duration> {
     from.duration(key).filter(|time| !time.is_zero())
 }

@@ -7,7 +7,7 @@ use base64::prelude::BASE64_STANDARD;
 use rswarm_control::model::{ContentKind, Opaque};
 
 pub(super) fn draft(from: &mut Fields, kind: ContentKind) -> ContentDraft {
-    // The error of the decoder would quote a part of the bytes.
+    // The decoder's error would leak part of the data.
     let decoded = |text: &str| BASE64_STANDARD.decode(text).map_err(|_| "invalid Base64");
     let template = from.object("Templating", |from| from.parsed("Name", language));
     ContentDraft {

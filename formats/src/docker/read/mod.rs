@@ -1,5 +1,5 @@
-//! Reads services, networks, secrets and configs: those that the modules beside this one write, those that the
-//! command `inspect` of Docker prints, and those that Docker's clients send to be created or updated.
+//! Parses services, networks, secrets and configs from the JSON that the sibling modules write, that Docker's `inspect`
+//! commands print, and that Docker clients send in create and update requests.
 //!
 //! Settings that would change a container but are not in the model are rejected; harmless ones cause a warning.
 
@@ -20,14 +20,14 @@ use serde_json::Value as Json;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The meaning of an absent key that only rswarm has.
+/// How to interpret an absent rswarm-only key.
 #[derive(Clone, Copy, Debug)]
 pub enum Absent<'a> {
-    /// The default: a client of Docker describes a new service.
+    /// Use the default: a Docker client is creating a service.
     Default,
-    /// Nothing: rswarm wrote the JSON, and leaves out what is empty.
+    /// Treat it as empty: rswarm wrote the JSON, and omits empty values.
     Empty,
-    /// The setting stays: a client of Docker changes this service, and drops the keys that it does not know.
+    /// Keep the current value: a Docker client is updating this service, and drops unknown keys.
     Kept(&'a ServiceSpec),
 }
 
@@ -101,7 +101,7 @@ mod tests {
         service(json, Absent::Default).expect_err("it asks for something else").to_string()
     }
 
-    /// A service with only what it must have, and a further part.
+    /// A minimal service, with `value` added at the JSON pointer `part`.
     fn with(part: &str, value: Json) -> Json {
         let mut json = json!({ "Name": "web", "TaskTemplate": { "ContainerSpec": { "Image": "nginx" } } });
         let (parents, key) = part.rsplit_once('/').expect("a pointer");

@@ -1,4 +1,4 @@
-//! The further options of a container.
+//! Additional container options.
 
 use crate::docker::fields::Fields;
 use crate::short::{capability, host_address, on_change};
@@ -10,7 +10,7 @@ use rswarm_control::model::{Device, DnsConfig, LogDriver, Profile, Seccomp, Ulim
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// The keys that Docker's clients do not know: without them, the option stays as it was.
+/// The keys that Docker clients do not know. If one is absent, the option keeps its previous value.
 const OWN: [&str; 9] = [
     "Devices",
     "ShmSize",
@@ -35,8 +35,8 @@ macro_rules! read {
     (struct Profile $level:tt $wire:tt $kind:tt {$(
         $field:ident $own:tt $max:tt $parts:tt $json:tt
     ),+}) => {
-        /// Reads the options that have a key. The log driver and the networks stand beside the container in
-        /// Docker's JSON.
+        /// Reads the options that have a key. In Docker's JSON, the log driver and the networks are outside the
+        /// container spec.
         pub(super) fn profile(from: &mut Fields, before: &Profile) -> Profile {
             let mut profile = Profile { log: LogDriver::default(), host_network: false, ..before.clone() };
             $(field!(from, before, profile.$field $json);)+
@@ -56,7 +56,7 @@ fn value<T: Read + Clone>(from: &mut Fields, key: &str, before: &T) -> T {
     if OWN.contains(&key) { from.kept(key, before, T::read) } else { T::read(from, key) }
 }
 
-/// A type of declared fields.
+/// A field type that can be parsed.
 trait Read {
     fn read(from: &mut Fields, key: &str) -> Self;
 }
@@ -111,10 +111,10 @@ fn privileges(from: &mut Fields, profile: &mut Profile) {
     }
 }
 
-/// A secret or a config as a file. `kind` is the beginning of the keys with its id and its name.
+/// Reads a secret or config reference. `kind` is the prefix of its ID and name keys.
 fn file(from: &mut Fields, kind: &str) -> ContentFile {
     let name = from.text(&format!("{kind}Name")).unwrap_or_default();
-    // An id of another cluster means nothing here, but the name does.
+    // An ID from another cluster is meaningless here, but the name is still valid.
     let content = from.text(&format!("{kind}ID")).and_then(|id| id.parse().ok()).unwrap_or_default();
     let on_change = from.parsed("OnChange", on_change);
     let file = from.object("File", |from| ContentFile {
@@ -129,8 +129,8 @@ fn file(from: &mut Fields, kind: &str) -> ContentFile {
     ContentFile { content, name, version, target, on_change, ..file }
 }
 
-/// Completes files from those that a service had before. Docker's clients drop the keys with the version and the
-/// effect of a new one; without the version it would become the current one, and replace the tasks.
+/// Restores the version and the on-change action from the previous spec, because Docker clients drop those keys.
+/// Otherwise a reference would move to the current version, which would replace the tasks.
 fn keep_versions(files: &mut [ContentFile], before: &[ContentFile]) {
     for file in files {
         let is_same = |old: &&ContentFile| match file.content {

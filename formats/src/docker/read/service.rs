@@ -94,7 +94,7 @@ fn mode(from: &mut Fields, before: &Mode) -> Mode {
         from.object("ReplicatedJob", |from| {
             let most = from.number("MaxConcurrent").unwrap_or(1);
             let completions = from.number("TotalCompletions").unwrap_or(most);
-            // Docker has no word for "all", and shows their number.
+            // Docker has no value for "all", and shows the total number instead.
             let max_concurrent = match before {
                 Mode::ReplicatedJob { max_concurrent, .. } if most == before.concurrency() => *max_concurrent,
                 _ if most == completions => 0,
@@ -149,7 +149,7 @@ fn port(from: &mut Fields, index: usize, before: &[PortSpec]) -> PortSpec {
         proxy_protocol: true,
         host_ip: None,
     };
-    // A client that drops the key must not open the port on all addresses. Ports may differ in nothing else.
+    // A client that drops the key must not expose the port on all addresses. Two ports may differ only in address.
     let is_same = |it: &&PortSpec| {
         (it.published, it.protocol) == (port.published, port.protocol)
             && (it.published.is_some() || it.target == port.target)

@@ -43,11 +43,11 @@ fn restart(from: &mut Fields) -> RestartPolicy {
 fn resources(from: &mut Fields, before: &Bounds) -> TaskResources {
     let (limits, mut bounds) = from.object("Limits", |from| (amounts(from), bounds(from, before)));
     let (reservations, generic) = from.object("Reservations", |from| (amounts(from), generic(from)));
-    // Docker has the swap space here, rswarm shows it among the limits.
+    // Docker puts swap here, while rswarm shows it among the limits.
     if from.has("SwapBytes") {
         bounds.swap = swap(from, "SwapBytes");
     }
-    // Here, 0 is a wish too.
+    // For this key, 0 is an explicit setting too.
     if from.number::<i64>("MemorySwappiness").is_some() {
         from.refuse("MemorySwappiness", "not supported by rswarm");
     }
@@ -82,7 +82,7 @@ fn generic(from: &mut Fields) -> BTreeMap<String, u64> {
 
 fn bounds(from: &mut Fields, before: &Bounds) -> Bounds {
     Bounds {
-        // Any number is -1 there, and 0 here.
+        // Unlimited is -1 in Docker and 0 in rswarm.
         pids: from.count::<i64>("Pids").map(|pids| u64::try_from(pids).unwrap_or(0)),
         swap: from.kept("SwapBytes", &before.swap, swap),
         io_weight: from.kept("BlkioWeight", &before.io_weight, |from, key| from.number(key).unwrap_or(0)),
@@ -138,12 +138,12 @@ fn affinities(from: &mut Fields, before: &[Affinity]) -> Vec<Affinity> {
     let all = rules.map(|(key, rule)| {
         from.kept(key, &of(rule), |from, key| from.each(key, |text| Affinity::parse(rule, text)))
     });
-    // The JSON does not say how the two kinds are mixed. An order of its own would restart all tasks.
+    // The JSON does not record how the two kinds are interleaved, and reordering them would restart all tasks.
     if all == rules.map(|(_, rule)| of(rule)) { before.to_vec() } else { all.concat() }
 }
 
-/// `before` is the preference that was in the same position. Docker's clients leave an empty object of one that they
-/// do not know.
+/// `before` is the previous preference at the same index. Docker clients send an empty object for a preference that
+/// they do not know.
 fn preference(from: &mut Fields, before: Option<&Preference>) -> Option<Preference> {
     let spread = from.object("Spread", |from| from.parsed("SpreadDescriptor", str::parse));
     let weighted = from.object("Weighted", |from| {
