@@ -1,5 +1,5 @@
-//! Builds the container shim and the program of the built-in image for the same target, so that they can be
-//! embedded in the binary.
+//! Builds the container shim and the built-in image's binary for the same target, so that both can be embedded in
+//! rswarm.
 
 use std::env;
 use std::path::PathBuf;
@@ -40,7 +40,7 @@ fn main() {
             cargo.env_remove(&*name);
         }
     }
-    // Not position-independent: relocations would be private memory, once for each container.
+    // Not position-independent, because relocated pages would be private memory in every container.
     cargo.env("CARGO_ENCODED_RUSTFLAGS", "-Ctarget-feature=+crt-static\x1f-Crelocation-model=static");
     let status = cargo.status().unwrap_or_else(|error| panic!("cannot run cargo to build them: {error}"));
     assert!(status.success(), "`cargo build -p rswarm-shim -p rswarm-demo` shows why they do not build");

@@ -35,7 +35,8 @@ pub async fn probe(path: &Path) -> io::Result<()> {
     let mounts = Arc::new(run("/proc", MountTable::read).await?);
     let mut walk = Walk { resolved: "/".into(), remaining: Vec::new(), links: 0 };
     walk.push(&std::path::absolute(path)?);
-    // One file system at a time, so that a symbolic link to a hung mount blocks no thread of the link's own.
+    // Walk one file system at a time, so that a symlink to a hung mount does not block a thread of the file system
+    // that holds the link.
     loop {
         let (mount, mounts) = (mounts.containing(&walk.next()).to_owned(), mounts.clone());
         let pool = mount.to_string_lossy().into_owned();
@@ -83,7 +84,7 @@ pub async fn watch<T>(path: &str, access: impl Future<Output = T>, on_stall: imp
     access.await
 }
 
-/// The unresponsive paths that somebody is waiting for.
+/// The unresponsive paths that callers are waiting for.
 pub fn stalled() -> Vec<String> {
     lock(&STALLED).keys().cloned().collect()
 }
@@ -118,7 +119,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 struct Walk {
     /// The part that is resolved: it has no symbolic links.
     resolved: PathBuf,
-    /// The other components, the last one first.
+    /// The remaining components, in reverse order.
     remaining: Vec<OsString>,
     links: usize,
 }

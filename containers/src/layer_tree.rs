@@ -43,7 +43,7 @@ fn open_in(layers: &[PathBuf], tmp: &Path, methods: &[MountMethod]) -> io::Resul
     tree
 }
 
-/// Names each layer by an option of its own, for which Linux 6.8 is needed.
+/// Passes each layer as a separate `lowerdir+` option, which requires Linux 6.8.
 fn mount_per_layer(layers: &[&Path], _: &Path) -> io::Result<OwnedFd> {
     let overlay = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
     for layer in layers {
@@ -59,15 +59,15 @@ fn mount_per_layer(layers: &[&Path], _: &Path) -> io::Result<OwnedFd> {
     Ok(fsmount(overlay.as_fd(), FsMountFlags::FSMOUNT_CLOEXEC, attributes)?)
 }
 
-/// Names all layers in one option. `fsconfig` accepts only 255 bytes, `mount` a whole page, but `mount` also
-/// attaches the tree. So this happens in a mount namespace that ends with its thread, and nothing can be left.
+/// Passes all layers in one option. `fsconfig` accepts only 255 bytes; `mount` accepts a page, but also attaches the
+/// tree. So this runs in a thread's private mount namespace, where the mount cannot leak.
 fn mount_legacy(layers: &[&Path], mount_point: &Path) -> io::Result<OwnedFd> {
     let attached = || -> io::Result<OwnedFd> {
         let none = None::<&str>;
         unshare(CloneFlags::CLONE_NEWNS)?;
         mount(none, "/", none, MsFlags::MS_PRIVATE | MsFlags::MS_REC, none)?;
-        // Descriptors make short names, so that all fit in a page. The kernel refuses layers that were opened in
-        // another mount namespace.
+        // Descriptor numbers keep the names short enough to fit in a page. The kernel rejects layers that were opened
+        // in another mount namespace.
         let opened: Vec<OwnedFd> =
             layers.iter().map(|layer| files::directory(layer)).collect::<io::Result<_>>()?;
         let names: Vec<String> =

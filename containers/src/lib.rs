@@ -1,9 +1,8 @@
 //! The containers of one machine: their images, volumes, devices and files, and their processes.
 //!
-//! The name of an image and a [`ContainerRequest`](executor::ContainerRequest) go in; running containers, their
-//! events, logs and exit codes come out. Deliberately absent are the decision what runs, the state of the
-//! cluster, and connections to other nodes: the daemon in `node/` passes in what depends on them, such as its
-//! [`Neighbours`](image::Neighbours).
+//! The input is an image name and a [`ContainerRequest`](executor::ContainerRequest); the output is running
+//! containers with their events, logs and exit codes. Scheduling, cluster state and connections to other nodes are
+//! out of scope: the daemon in `node/` injects what depends on them, such as [`BlobPeers`](image::BlobPeers).
 //!
 //! The crate also has other machine-local helpers: atomic file writes, the clock, timestamp formatting, and hostname
 //! resolution.

@@ -25,9 +25,9 @@ pub struct MemoryDirectory {
 /// The owner and the permissions of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Access {
-    /// The user, by this machine's ids.
+    /// The UID on the host.
     pub uid: u32,
-    /// The group, by this machine's ids.
+    /// The GID on the host.
     pub gid: u32,
     /// The permission bits.
     pub mode: u32,
@@ -64,7 +64,7 @@ impl MemoryDirectory {
         entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
     }
 
-    /// Writes a new file, in place of one with this name. The name may have directories, which are made.
+    /// Writes a new file, replacing any with the same name. Parent directories in `name` are created.
     pub fn write(&self, name: impl AsRef<Path>, bytes: &[u8], access: Access) -> io::Result<()> {
         let _guard = self.guard();
         let path = self.prepare_path(name)?;
@@ -74,7 +74,7 @@ impl MemoryDirectory {
         file.set_permissions(Permissions::from_mode(access.mode))
     }
 
-    /// Listens on a new socket, in place of one with this name. All users who can reach it may connect.
+    /// Listens on a new socket, replacing any with the same name. Any user who can reach it may connect.
     pub fn listen(&self, directory: impl AsRef<Path>, name: &str) -> io::Result<UnixListener> {
         let _guard = self.guard();
         let path = self.prepare_path(directory.as_ref().join(name))?;
@@ -86,12 +86,12 @@ impl MemoryDirectory {
         Ok(listener)
     }
 
-    /// Adds bytes to a file that is there.
+    /// Appends to an existing file.
     pub fn append(&self, name: impl AsRef<Path>, bytes: &[u8]) -> io::Result<()> {
         fs::File::options().append(true).open(self.path(name))?.write_all(bytes)
     }
 
-    /// Removes a file, or a directory with its files. A missing one is no error.
+    /// Removes a file or a directory tree. Succeeds if it does not exist.
     pub fn remove(&self, name: impl AsRef<Path>) -> io::Result<()> {
         let _guard = self.guard();
         let path = self.path(name);
@@ -106,8 +106,8 @@ impl MemoryDirectory {
         }
     }
 
-    /// The path for a new file. An old one is removed: its readers, and containers that have it mounted, keep it as it
-    /// is.
+    /// Returns the path for a new file, after unlinking any existing one. Readers and containers that have the old file
+    /// open or mounted still see its old contents.
     fn prepare_path(&self, name: impl AsRef<Path>) -> io::Result<PathBuf> {
         self.mount()?;
         let path = self.path(name);
@@ -171,7 +171,7 @@ mod tests {
         let found = fs::metadata(memory.path("a/b")).unwrap();
         assert_eq!((found.uid(), found.gid(), found.mode() & 0o7777), (7, 8, 0o440));
 
-        // Another daemon finds the files, and replaces one that somebody reads.
+        // A restarted daemon finds the files, and replaces one that a reader has open.
         let memory = MemoryDirectory::new(directory.path().join("memory"));
         let mut held = fs::File::open(memory.path("c")).unwrap();
         memory.write("c", b"thr", Access::ROOT).unwrap();

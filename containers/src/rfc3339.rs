@@ -4,7 +4,7 @@ use rswarm_control::calendar::{date, days};
 
 const DAY: u64 = 86_400;
 
-/// Nanoseconds since the epoch of `2026-11-21T01:02:03.123456789Z`.
+/// Parses a timestamp such as `2026-11-21T01:02:03.123456789Z` into nanoseconds since the epoch.
 pub fn nanos(stamp: &str) -> Option<u64> {
     let (date, time) = stamp.strip_suffix('Z')?.split_once('T')?;
     let mut date = date.splitn(3, '-').map(|part| part.parse::<u64>().ok());

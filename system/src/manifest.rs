@@ -20,7 +20,7 @@ const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
 #[allow(missing_docs, reason = "the names and types say it")]
 pub struct Manifest {
     pub entries: BTreeMap<String, Entry>,
-    /// Paths whose absence in a later upload is no deletion: the outermost ones that git ignores, and mount points.
+    /// Paths that are not deleted when a later upload lacks them: the topmost git-ignored paths, and mount points.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub untracked: BTreeSet<String>,
     /// Identifies the project directory from which the path was first uploaded.
@@ -57,12 +57,12 @@ impl Entry {
 }
 
 impl Manifest {
-    /// The bytes whose digest names the upload.
+    /// Encodes the manifest. The digest of these bytes identifies the upload.
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("its keys are strings")
     }
 
-    /// Reads a manifest that need not be trusted. No path of the result leads out of the tree or through a link.
+    /// Decodes an untrusted manifest. No path in the result escapes the tree or passes through a symlink.
     pub fn decode(bytes: &[u8]) -> io::Result<Self> {
         let invalid =
             |why: &str| io::Error::new(io::ErrorKind::InvalidData, format!("invalid manifest: {why}"));
@@ -100,7 +100,7 @@ impl Manifest {
         blobs.collect()
     }
 
-    /// The size of all files and links, without placeholders. A tree with 0 is empty.
+    /// The total size of all files and links, excluding placeholders. A tree of size 0 is considered empty.
     pub fn bytes(&self) -> u64 {
         self.bytes_at("")
     }
@@ -131,8 +131,8 @@ impl Manifest {
         }
     }
 
-    /// The tree that a volume with `base` should get. Where this one is absent or empty, it neither deletes nor empties
-    /// a file: at its root, at untracked paths, and in directories with a placeholder.
+    /// The tree to apply to a volume that has `base`. At the root, at untracked paths and in directories with a
+    /// placeholder, an entry that is missing or empty in this manifest does not delete or truncate an existing file.
     pub fn over(&self, base: &Self) -> Self {
         let mut merged = self.clone();
         let placeholders = self.entries.keys().filter(|path| is_placeholder(path)).map(|path| split(path).0);
@@ -157,8 +157,8 @@ impl Manifest {
         merged
     }
 
-    /// Takes over what git does not store from the upload of another checkout: the owners and modes of entries that have
-    /// this checkout's `default_owner` or a default mode. A new entry gets the owner of its directory.
+    /// Inherits the metadata that git does not track from another checkout's upload: the owners and modes of entries
+    /// that have this checkout's `default_owner` or a default mode. A new entry gets the owner of its directory.
     pub fn inherit(&mut self, former: &Self, default_owner: (u32, u32)) {
         self.checkout.clone_from(&former.checkout);
         for (path, entry) in &mut self.entries {
@@ -183,7 +183,7 @@ impl Manifest {
     }
 }
 
-/// Whether a file only keeps its directory in git.
+/// Whether a file, such as `.gitkeep`, exists only to keep its directory in git.
 pub fn is_placeholder(path: &str) -> bool {
     PLACEHOLDERS.contains(&split(path).1)
 }
@@ -198,7 +198,7 @@ pub fn digest(bytes: &[u8]) -> String {
     hex(ring::digest::digest(&SHA256, bytes))
 }
 
-/// The content of a file.
+/// Computes the size and digest of a file.
 pub fn hash(mut file: impl Read) -> io::Result<Content> {
     let (mut context, mut size, mut buffer) = (Context::new(&SHA256), 0, [0; 32 << 10]);
     loop {

@@ -5,7 +5,7 @@ use std::fmt;
 /// How many paths are listed.
 const PATHS_MAX: usize = 10;
 
-/// Some paths of a volume, and the number of all.
+/// The first few paths of a list, and the total count.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub struct Paths {

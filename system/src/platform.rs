@@ -30,7 +30,7 @@ impl Platform {
         Self { os: "linux".into(), architecture: architecture().into(), variant: String::new() }
     }
 
-    /// How well an image for `offered` runs on this platform: lower is better, `None` is not at all.
+    /// Ranks an image for `offered` on this platform: lower is better, and `None` means that it cannot run.
     pub fn fit(&self, offered: &Self) -> Option<u32> {
         if self.os != offered.os || self.architecture != offered.architecture {
             return None;
@@ -41,7 +41,7 @@ impl Platform {
         match (&*self.variant, &*offered.variant) {
             (ours, theirs) if ours == theirs || is_default(ours) && is_default(theirs) => Some(0),
             (_, "") => Some(1),
-            // Every machine runs the first variant of amd64; for a later one it may be too old.
+            // Every amd64 CPU supports the baseline variant, but may be too old for a later one.
             ("", theirs) if self.architecture == "amd64" => Some(level(theirs).saturating_sub(1)),
             // The newest variant that most machines support is preferred.
             ("", theirs) => Some(10 - level(theirs).min(7) + if level(theirs) > 7 { 100 } else { 0 }),

@@ -2,7 +2,7 @@
 //!
 //! It reads ustar, GNU (long names, base-256 numbers) and PAX (with binary values). Where tar readers differ,
 //! this one accepts what image builders write: empty numbers are zero, and links, directories and pipes have
-//! no data whatever their size field says. Sparse files and multi-volume archives are refused.
+//! no data whatever their size field says. Sparse files and multi-volume archives are rejected.
 //!
 //! Common libraries read an extended header into memory before they check its size, and unpack by path names.
 //! This reader only returns entries; `unpack` writes them.
@@ -88,7 +88,7 @@ impl<R: Read> Reader<R> {
     /// The next entry, or `None` at the end of the archive.
     ///
     /// # Errors
-    /// [`io::ErrorKind::InvalidData`] if this is no tar archive or one of an unsupported kind,
+    /// [`io::ErrorKind::InvalidData`] if the input is not a tar archive or is an unsupported kind,
     /// [`io::ErrorKind::UnexpectedEof`] if it is incomplete, and errors of the underlying reader.
     #[allow(clippy::should_implement_trait, reason = "the data of an entry is read from the reader itself")]
     pub fn next(&mut self) -> io::Result<Option<Entry>> {
@@ -158,7 +158,7 @@ impl<R: Read> Reader<R> {
         Ok(Some(block))
     }
 
-    /// The data of a header that describes the next one.
+    /// Reads the data of an extension header (PAX or GNU long name), which applies to the next entry.
     fn extension(&mut self, header: &[u8; BLOCK]) -> io::Result<Vec<u8>> {
         let size =
             u64::try_from(number(&header[124..136])?).map_err(|_| bad("a header has a negative size"))?;
@@ -251,7 +251,7 @@ impl<R: Read> Reader<R> {
     }
 }
 
-/// Reads the current entry's data. An incomplete archive is an error, and not an early end.
+/// Reads the current entry's data. A truncated archive is an error rather than EOF.
 impl<R: Read> Read for Reader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let max_bytes = usize::try_from(self.left).unwrap_or(usize::MAX).min(buffer.len());
@@ -281,7 +281,7 @@ fn until_nul(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-/// The name in the header itself, with the prefix of POSIX.
+/// The name in the header itself, including the ustar prefix.
 fn name(header: &[u8; BLOCK]) -> Vec<u8> {
     let name = until_nul(header[..100].into());
     let prefix = until_nul(header[345..500].into());

@@ -1,4 +1,4 @@
-//! The size of a tree, and who writes to it.
+//! Measures a directory tree, and finds processes that write to it.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, Metadata};

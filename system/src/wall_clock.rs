@@ -23,8 +23,7 @@ pub fn now() -> SystemTime {
     shifted(SystemTime::now(), file.as_ref().and_then(offset_ms).unwrap_or(0))
 }
 
-/// Whether a time server has set the machine's clock, as far as the kernel knows. Nothing is known about the clock of
-/// a lab's node.
+/// Whether the kernel reports the clock as synchronized with a time server. For lab nodes, this is unknown.
 pub fn is_synchronized() -> bool {
     if std::env::var_os(VARIABLE).is_some() {
         return false;
@@ -49,7 +48,7 @@ fn shifted(time: SystemTime, ms: i64) -> SystemTime {
     result.filter(|result| *result >= UNIX_EPOCH).unwrap_or(time)
 }
 
-/// The same clock for the validity of certificates.
+/// The same clock, as the time source for certificate validation.
 #[derive(Debug)]
 pub struct Wall;
 

@@ -28,11 +28,11 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Open connections of one kind; further ones wait in the kernel's queue.
+/// The maximum number of open connections per listener; further ones wait in the accept queue.
 const CONNECTIONS_MAX: usize = 4096;
-/// How long requests may take to end after the signal to stop.
+/// How long in-flight requests may take to finish after the stop signal.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long the first request may take on a connection that was made before the signal to stop.
+/// How long to wait for the first request on a connection that was accepted before the stop signal.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the process waits for its response to be sent before it exits.
 const EXIT_DELAY: Duration = Duration::from_millis(50);
@@ -84,7 +84,7 @@ pub struct Demo {
 }
 
 impl Demo {
-    /// Runs until a signal or a request ends the program. Prints the addresses it listens on, then events.
+    /// Runs until a signal or a request stops the server. Prints its listen addresses, then events.
     pub fn run(self) -> ExitCode {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         match runtime.and_then(|runtime| runtime.block_on(serve(self))) {
@@ -194,13 +194,13 @@ async fn sleep_or_never(time: Option<Duration>) {
     }
 }
 
-/// Prints a line at once. A closed output is no reason to exit.
+/// Prints a line immediately. Write errors, such as a closed stdout, are ignored.
 fn log_line(text: &str) {
     let mut out = io::stdout().lock();
     let _ = writeln!(out, "{text}").and_then(|()| out.flush());
 }
 
-/// Listens on all addresses of both families, or of IPv4 where there is no IPv6.
+/// Listens on all IPv4 and IPv6 addresses, or on IPv4 only if IPv6 is unavailable.
 async fn listen(port: u16) -> io::Result<TcpListener> {
     let listener = match TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).await {
         Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
@@ -212,7 +212,7 @@ async fn listen(port: u16) -> io::Result<TcpListener> {
         .map_err(|error| io::Error::new(error.kind(), format!("cannot listen on TCP port {port}: {error}")))
 }
 
-/// One port for both protocols; with 0, two free ones.
+/// Binds the same port for TCP and UDP. Port 0 selects a free port for each.
 async fn listen_for_echo(port: u16) -> io::Result<(TcpListener, UdpSocket)> {
     let tcp = listen(port).await?;
     let udp = match UdpSocket::bind((Ipv6Addr::UNSPECIFIED, port)).await {
@@ -227,7 +227,7 @@ async fn listen_for_echo(port: u16) -> io::Result<(TcpListener, UdpSocket)> {
     Ok((tcp, udp))
 }
 
-/// Accepts connections until told to stop, and serves each in a task; returns when the last has ended.
+/// Accepts connections until `stop` is canceled, and serves each in a task. Returns when the last one has closed.
 async fn accept<F>(listener: TcpListener, stop: CancellationToken, serve: impl Fn(TcpStream, SocketAddr) -> F)
 where
     F: Future<Output = ()> + Send + 'static,
@@ -242,8 +242,7 @@ where
                     let _ = stream.set_nodelay(true);
                     connections.spawn(serve(stream, client));
                 }
-                // Out of descriptors, or the client has disconnected already: trying again at once would not
-                // help.
+                // Out of file descriptors, or the client has already disconnected. Back off before retrying.
                 Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
             },
         }
@@ -272,8 +271,8 @@ async fn serve_http(listener: TcpListener, state: Arc<State>, stop: Cancellation
                 _ = connection.as_mut() => return,
                 () = stop.cancelled() => {}
             }
-            // A graceful shutdown would at once close a connection without a request. Its first request may
-            // already be on the way, since this program was still accepting when the connection was made.
+            // A graceful shutdown would immediately close a connection without a request. Its first request may
+            // already be in flight, since the server was still accepting when the client connected.
             tokio::select! {
                 _ = connection.as_mut() => return,
                 _ = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, first_request.notified()) => connection.as_mut().graceful_shutdown(),
@@ -415,7 +414,7 @@ fn burn(state: &State, bytes: u64) -> Response<Full<Bytes>> {
     text(StatusCode::OK, &format!("holding {held} bytes\n"))
 }
 
-/// Starts threads that never end, up to `count` or the system's limit.
+/// Starts threads that never exit, up to `count` or the system's limit.
 fn start_threads(count: u64) -> Response<Full<Bytes>> {
     let stay = || {
         loop {
@@ -448,7 +447,7 @@ fn shout(state: &Arc<State>, bytes: u64) -> Response<Full<Bytes>> {
     text(StatusCode::OK, "shouting\n")
 }
 
-/// Identifies this program. Facts that the orchestrator has not provided are left out.
+/// Responds with this task's identity. Values that the orchestrator has not provided are omitted.
 fn identify(client: IpAddr, own: Option<IpAddr>, as_json: bool) -> Response<Full<Bytes>> {
     let env = |key: &str| std::env::var(key).ok().filter(|value| !value.is_empty());
     let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
@@ -521,7 +520,7 @@ async fn echo_udp(socket: UdpSocket, stop: CancellationToken) {
     }
 }
 
-/// `500ms`, `10s`, `2m`, `1h`, or seconds.
+/// Parses `500ms`, `10s`, `2m`, `1h`, or a number of seconds.
 fn duration(text: &str) -> Result<Duration, String> {
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
@@ -536,7 +535,7 @@ fn duration(text: &str) -> Result<Duration, String> {
     millis.map(Duration::from_millis).ok_or_else(|| "use a number and ms, s, m or h, for example 10s".into())
 }
 
-/// Bytes, with `k`, `m` or `g` for the powers of 1024.
+/// Parses a size in bytes, with an optional `k`, `m` or `g` suffix (powers of 1024).
 fn size(text: &str) -> Option<u64> {
     let (number, unit) = match text.char_indices().last()? {
         (at, 'k' | 'K') => (&text[..at], 1 << 10),
@@ -562,7 +561,7 @@ mod tests {
         known.write_all(get).await.unwrap();
         let mut byte = [0];
         known.read_exact(&mut byte).await.unwrap();
-        // Accepted before the next connection, which gets its answer.
+        // This connection is accepted before the next one, which gets a response.
         let mut silent = TcpStream::connect(address).await.unwrap();
         let mut known_too = TcpStream::connect(address).await.unwrap();
         known_too.write_all(get).await.unwrap();

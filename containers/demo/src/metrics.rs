@@ -37,7 +37,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Runs until a signal ends the program.
+    /// Runs until a signal stops the process.
     pub fn run(self) -> ExitCode {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         match runtime.and_then(|runtime| runtime.block_on(serve(self.socket.into()))) {
@@ -115,7 +115,7 @@ async fn head(client: &mut TcpStream) -> io::Result<Option<String>> {
     String::from_utf8(head).map(Some).map_err(io::Error::other)
 }
 
-/// The address at the node's socket for a request of this client, if the request is one for metrics or for tasks.
+/// Maps a client's request to a URL path on the node's socket. Only metrics and task discovery are forwarded.
 fn target(head: &str, part: &str, client: IpAddr) -> Option<String> {
     let target = head.lines().next()?.strip_prefix("GET ")?.split(' ').next()?;
     match target.split('?').next()? {
@@ -148,7 +148,7 @@ mod tests {
     use std::net::Ipv4Addr;
     use tokio::net::{TcpListener, UnixListener};
 
-    /// The answer to a request, given with the help of `socket`.
+    /// Sends a request through the proxy to `socket`, and returns the response.
     async fn asked(socket: &Path, request: &str) -> String {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();

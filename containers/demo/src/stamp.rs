@@ -42,14 +42,14 @@ pub fn dispatch() -> Option<ExitCode> {
     Some(if stopped.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Written to another file and renamed, so that a reader never finds half of it.
+/// Writes a temporary file and renames it, so that a reader never sees a partial write.
 fn write(directory: &Path, began: u64) -> io::Result<()> {
     let part = directory.join("part");
     fs::write(&part, began.to_string())?;
     fs::rename(&part, directory.join("began"))
 }
 
-/// The time at which the program with this directory began. `None` if it has not begun yet.
+/// The start time of the process that writes to `directory`, or `None` if it has not started yet.
 pub fn read(directory: &Path) -> Option<u64> {
     fs::read_to_string(directory.join("began")).ok()?.parse().ok()
 }

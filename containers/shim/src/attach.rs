@@ -1,5 +1,5 @@
-//! Clients that read a container's output while it is written. A client that reads too slowly is disconnected
-//! and does not block the container, unless the container was told to wait for it.
+//! Clients attached to a container's live output. A client that reads too slowly is disconnected, unless the
+//! container is configured to block on it.
 
 use std::io;
 use std::mem;
@@ -37,7 +37,7 @@ impl Attachment {
         self.client
     }
 
-    /// Descriptors that must take more output before the container may continue.
+    /// The descriptors with pending output, which must drain before the container can continue.
     pub fn full(&self) -> impl Iterator<Item = RawFd> {
         let sinks = self.sinks.iter().zip(&self.rest).filter(|(_, rest)| !rest.is_empty());
         sinks.filter_map(|(sink, _)| sink.as_ref().map(AsRawFd::as_raw_fd))
@@ -53,7 +53,7 @@ impl Attachment {
         }
     }
 
-    /// From now on the container does not wait for this client.
+    /// Stops blocking the container on this client.
     pub fn stop_waiting(&mut self) {
         self.is_waited_for = false;
         self.flush_pending();
@@ -78,7 +78,7 @@ impl Attachment {
     }
 }
 
-/// Passes the container's output on to all clients.
+/// Forwards the container's output to all clients.
 pub fn broadcast(attachments: &mut [Attachment], stream: Stream, bytes: &[u8]) {
     for attachment in attachments {
         attachment.write(stream, bytes);

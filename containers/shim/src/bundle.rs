@@ -1,4 +1,4 @@
-//! The parts of an OCI runtime specification that the shim carries out, and the directory that holds them.
+//! The OCI bundle directory, and the subset of the OCI runtime specification that the shim implements.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,12 +13,12 @@ use serde::de::DeserializeOwned;
 
 use crate::sys::{Failure, Result};
 
-/// One container, as the daemon has laid it out.
+/// A container's bundle, as written by the daemon.
 pub struct Bundle {
     pub directory: PathBuf,
     pub spec: Spec,
     pub launch: Launch,
-    /// Compiled filters, in the order of loading.
+    /// Compiled seccomp filters, in load order.
     pub seccomp: Vec<Vec<libc::sock_filter>>,
 }
 
@@ -137,7 +137,7 @@ pub struct Linux {
     pub sysctl: BTreeMap<String, String>,
     #[serde(default)]
     pub resources: Resources,
-    /// Device nodes to make beyond those every container has.
+    /// Device nodes to create in addition to the default ones.
     #[serde(default)]
     pub devices: Vec<DeviceNode>,
     #[serde(default)]
@@ -189,7 +189,7 @@ pub struct Resources {
 #[derive(Deserialize)]
 struct Memory {
     limit: Option<i64>,
-    /// The limit of memory and swap together.
+    /// The limit for memory plus swap.
     swap: Option<i64>,
 }
 

@@ -31,7 +31,7 @@ const PERIOD_US: u64 = 100_000;
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The kernel's default weight for a cgroup's share of a disk.
 const IO_WEIGHT_DEFAULT: u16 = 100;
-/// The kernel refuses quotas below this.
+/// The kernel rejects quotas below this.
 const QUOTA_MIN_US: u64 = 1_000;
 
 /// The cgroup hierarchies of a machine.
@@ -39,7 +39,7 @@ const QUOTA_MIN_US: u64 = 1_000;
 pub struct Layout {
     /// The directory of the unified hierarchy.
     pub unified: Option<PathBuf>,
-    /// The unified hierarchy has the controllers.
+    /// Whether the controllers are attached to the unified hierarchy.
     pub unified_controls: bool,
     /// The directories of the v1 controllers in use, by name.
     pub controllers: Vec<(String, PathBuf)>,
@@ -51,7 +51,7 @@ impl Layout {
         self.unified_controls || self.controllers.iter().any(|(name, _)| name == "devices")
     }
 
-    /// Looks at what is mounted on `mount`, usually `/sys/fs/cgroup`. None: there are no cgroups.
+    /// Detects the hierarchies mounted at `mount`, usually `/sys/fs/cgroup`. Returns `None` if there are none.
     pub fn detect(mount: &Path) -> Option<Self> {
         if magic(mount) == Some(CGROUP2_MAGIC) {
             return Some(Self {
@@ -87,7 +87,7 @@ fn magic(path: &Path) -> Option<i64> {
     }
 }
 
-/// The resource limits of a container; none means no limit.
+/// The resource limits of a container; `None` means unlimited.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
     /// Billionths of one CPU.
@@ -96,17 +96,16 @@ pub struct Limits {
     pub memory_bytes: Option<u64>,
     /// Processes and threads.
     pub pids: Option<u64>,
-    /// Swap space beyond the memory limit, in bytes. The largest number means all there is.
+    /// Swap space in addition to the memory limit, in bytes. `u64::MAX` means unlimited.
     #[serde(default)]
     pub swap_bytes: u64,
-    /// The container's share of a contended disk, from 10 to 1000, if the kernel's scheduler for the disk has
-    /// shares.
+    /// The block I/O weight, from 10 to 1000. It applies only if the disk's I/O scheduler supports weights.
     #[serde(default)]
     pub io_weight: Option<u16>,
     /// Read and write limits by device.
     #[serde(default)]
     pub io: Vec<IoLimit>,
-    /// Memory in huge pages, in bytes, by the size of a page in bytes. A size without an entry has no limit.
+    /// Huge page limits in bytes, keyed by page size in bytes. A size without an entry is unlimited.
     #[serde(default)]
     pub huge_pages: BTreeMap<u64, u64>,
 }
@@ -118,22 +117,22 @@ pub struct IoLimit {
     pub major: u32,
     /// The device's minor number.
     pub minor: u32,
-    /// None: no limit.
+    /// `None` means unlimited.
     pub read_bps: Option<u64>,
-    /// None: no limit.
+    /// `None` means unlimited.
     pub write_bps: Option<u64>,
 }
 
-/// Devices that may be opened: all of a kind, or some by their numbers.
+/// A rule that allows access to devices, by type and optionally by major and minor number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeviceRule {
-    /// Block devices, or else character devices.
+    /// `true` for block devices, `false` for character devices.
     pub block: bool,
-    /// None: any.
+    /// `None` matches any.
     pub major: Option<u32>,
-    /// None: any.
+    /// `None` matches any.
     pub minor: Option<u32>,
-    /// Some of `r`, `w` and `m`.
+    /// Any combination of `r` (read), `w` (write) and `m` (mknod).
     pub access: String,
 }
 
@@ -218,14 +217,14 @@ impl Cgroup {
             .collect()
     }
 
-    /// The directory a process can be cloned into, if there is a unified hierarchy.
+    /// Opens the cgroup's directory for `CLONE_INTO_CGROUP`, if there is a unified hierarchy.
     pub fn open_unified(&self) -> Option<OwnedFd> {
         let directory = self.layout.unified.as_ref()?.join(&self.path);
         fs::File::open(directory).ok().map(OwnedFd::from)
     }
 
-    /// Moves the calling process in, which must have one thread only. With `cloned`, it was cloned into the
-    /// unified hierarchy already.
+    /// Moves the calling process, which must be single-threaded, into the cgroup. `cloned` means that it was already
+    /// cloned into the unified hierarchy.
     ///
     /// When one process moves another, the kernel waits until no process on the machine is starting or
     /// exiting, which takes some milliseconds. A thread that moves itself, which cgroup v1 allows,
@@ -236,7 +235,7 @@ impl Cgroup {
         old.chain(unified).try_for_each(|(root, list)| self.join(root, list, 0))
     }
 
-    /// Moves another process in.
+    /// Moves another process into the cgroup.
     pub fn add(&self, pid: i32) -> io::Result<()> {
         self.layout.roots().try_for_each(|root| self.join(root, "cgroup.procs", pid))
     }
@@ -254,9 +253,8 @@ impl Cgroup {
         }
     }
 
-    /// Sets the limits, and lifts those that are none. A memory limit below the memory in use that cannot be
-    /// reclaimed is refused before anything is changed, because the kernel would kill processes for it.
-    /// Reclaiming may take a while.
+    /// Applies the limits, and removes those that are `None`. If the memory limit is below the unreclaimable usage,
+    /// fails before changing anything, because the kernel would OOM-kill processes. Reclaim may take a while.
     pub fn limit(&self, limits: &Limits) -> io::Result<()> {
         self.limit_memory(limits)?;
         self.limit_huge_pages(limits)?;
@@ -282,8 +280,8 @@ impl Cgroup {
         if !self.layout.unified_controls {
             let or_negative = |value: Option<u64>| value.map_or("-1".to_owned(), |value| value.to_string());
             let (memory, total) = (or_negative(limits.memory_bytes), or_negative(total));
-            // The memory limit must stay below that of memory and swap together: to lower them, memory goes
-            // first; to raise them, the total does.
+            // The memory limit must not exceed the memory+swap limit. So set the memory limit first when lowering
+            // them, and the memory+swap limit first when raising them.
             if self.set("memory", "memory.limit_in_bytes", &memory, true).is_err() {
                 let _ = self.set("memory", "memory.memsw.limit_in_bytes", &total, false);
                 let set = self.set("memory", "memory.limit_in_bytes", &memory, limited);
@@ -295,8 +293,8 @@ impl Cgroup {
         let or_max = |value: Option<u64>| value.map_or("max".to_owned(), |value| value.to_string());
         let used = || number(&self.read("", "memory.current")).unwrap_or(0);
         let too_much = |bytes: u64| used() > bytes;
-        // Above `memory.max` the kernel kills; above `memory.high` it only reclaims, and does so during the
-        // write.
+        // Exceeding `memory.max` triggers the OOM killer. Exceeding `memory.high` only triggers reclaim, which runs
+        // synchronously during the write.
         let marked = limits.memory_bytes.filter(|bytes| too_much(*bytes));
         if let Some(bytes) = marked {
             self.set("", "memory.high", &bytes.to_string(), false)?;
@@ -309,13 +307,13 @@ impl Cgroup {
             let _ = self.set("", "memory.high", "max", false);
         }
         set?;
-        // Without swap, the memory limit holds exactly. Not every kernel counts swap.
+        // Without swap, the memory limit is exact. Not every kernel has swap accounting.
         let swap = total.map(|_| limits.swap_bytes);
         let _ = self.set("", "memory.swap.max", &or_max(swap), false);
         Ok(())
     }
 
-    /// Sets the limits for disks, and lifts those that no longer apply.
+    /// Applies the block I/O limits, and removes those that no longer apply.
     fn limit_io(&self, limits: &Limits) -> io::Result<()> {
         // Weights have an effect only if the disk's scheduler supports them. The default is the same number
         // in all of these files.
@@ -364,7 +362,7 @@ impl Cgroup {
         devices.filter(|device| device.contains(':') && !kept(device)).map(str::to_owned).collect()
     }
 
-    /// Allows only some devices to be opened.
+    /// Restricts device access to the `allowed` rules.
     pub fn restrict_devices(&self, allowed: &[DeviceRule]) -> io::Result<()> {
         if self.layout.unified_controls {
             let Some(directory) = self.open_unified() else {
@@ -382,12 +380,12 @@ impl Cgroup {
             let rule = format!("{kind} {}:{} {access}", number(major), number(minor));
             self.set("devices", "devices.allow", &rule, true)?;
         }
-        // Making a device node is governed by CAP_MKNOD; only opening one is governed here.
+        // `CAP_MKNOD` controls the creation of device nodes; these rules only control opening them.
         self.set("devices", "devices.allow", "c *:* m", true)?;
         self.set("devices", "devices.allow", "b *:* m", true)
     }
 
-    /// Freezes or thaws all processes inside, and waits until that is done.
+    /// Freezes or thaws all processes in the cgroup, and waits for completion.
     pub fn freeze(&self, frozen: bool) -> io::Result<()> {
         match (&self.layout.unified, frozen) {
             (_, false) => self.thaw()?,
@@ -407,7 +405,7 @@ impl Cgroup {
         Ok(())
     }
 
-    /// Thaws all processes inside without waiting until that is done.
+    /// Thaws all processes in the cgroup without waiting for completion.
     pub fn thaw(&self) -> io::Result<()> {
         match &self.layout.unified {
             Some(_) => self.set("", "cgroup.freeze", "0", true),
@@ -415,7 +413,7 @@ impl Cgroup {
         }
     }
 
-    /// Kills every process inside.
+    /// Kills every process in the cgroup.
     pub fn kill(&self) {
         if let Some(root) = &self.layout.unified
             && fs::write(root.join(&self.path).join("cgroup.kill"), "1").is_ok()
@@ -423,18 +421,18 @@ impl Cgroup {
             return;
         }
         for pid in self.processes() {
-            // SAFETY: a signal to a process of this cgroup; a race can at worst hit a zombie's number.
+            // SAFETY: signals a process of this cgroup; at worst, a race hits a zombie's PID.
             unsafe { libc::kill(pid, libc::SIGKILL) };
         }
     }
 
-    /// The processes inside.
+    /// The PIDs of the processes in the cgroup.
     pub fn processes(&self) -> Vec<i32> {
         self.layout.roots().last().map(|root| processes(&root.join(&self.path))).unwrap_or_default()
     }
 
-    /// Creates a child cgroup for some of this one's processes, in one hierarchy only: it identifies them
-    /// and can kill them, while the limits of this one still apply. None: there is no hierarchy for it.
+    /// Creates a child cgroup in a single hierarchy, to track and kill a subset of the processes. This cgroup's limits
+    /// still apply to them. Returns `None` if there is no suitable hierarchy.
     pub fn divide(&self, name: &str) -> io::Result<Option<Self>> {
         let controllers = &self.layout.controllers;
         let (unified, controllers) = match &self.layout.unified {
@@ -453,8 +451,7 @@ impl Cgroup {
         Ok(Some(part))
     }
 
-    /// Removes the cgroup, waiting up to `timeout` for its dying processes. A missing cgroup counts as
-    /// removed.
+    /// Removes the cgroup, waiting up to `timeout` for its processes to exit. Succeeds if it does not exist.
     pub fn remove(&self, timeout: Duration) -> io::Result<()> {
         let deadline = Instant::now() + timeout;
         for root in self.layout.roots() {
@@ -479,8 +476,8 @@ impl Cgroup {
         Ok(())
     }
 
-    /// Removes the cgroups of this path in hierarchies that other software may use and the shim does not.
-    /// Those in use stay.
+    /// Removes this path from the hierarchies that the shim does not use, but other software may. Cgroups that are in
+    /// use are skipped.
     pub fn remove_from_other_hierarchies(&self) {
         let ours: Vec<&PathBuf> = self.layout.roots().collect();
         let Some(mount) =
@@ -505,7 +502,7 @@ impl Cgroup {
         root.map(|root| root.join(&self.path))
     }
 
-    /// Writes a control file. Unless `needed`, a file that does not exist is no error.
+    /// Writes a control file. A missing file is an error only if `needed` is set.
     pub(crate) fn set(&self, controller: &str, file: &str, value: &str, needed: bool) -> io::Result<()> {
         let missing =
             || io::Error::other(format!("cannot set {file}: this machine has no such cgroup controller"));
@@ -530,8 +527,8 @@ impl Cgroup {
     }
 }
 
-/// Enables controllers for the children of `directory`, as far as it has them. Controllers that are already enabled
-/// are not written again, because the write would wait for all cgroups that are being created or removed.
+/// Enables the available `controllers` for the children of `directory`. Those that are already enabled are
+/// skipped, because the write would block on every concurrent cgroup creation and removal.
 pub(crate) fn enable_controllers(directory: &Path, controllers: &[&str]) {
     let listed = |file: &str| fs::read_to_string(directory.join(file)).unwrap_or_default();
     let (has, passes_on) = (listed("cgroup.controllers"), listed("cgroup.subtree_control"));
@@ -544,7 +541,7 @@ pub(crate) fn enable_controllers(directory: &Path, controllers: &[&str]) {
     }
 }
 
-/// The processes of a cgroup and of the cgroups inside it.
+/// The processes of a cgroup and its descendants.
 fn processes(directory: &Path) -> Vec<i32> {
     let text = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
     // A process of another pid namespace is listed as 0.
@@ -552,7 +549,7 @@ fn processes(directory: &Path) -> Vec<i32> {
     own.chain(parts(directory).iter().flat_map(|part| processes(part))).collect()
 }
 
-/// The cgroups inside a cgroup.
+/// The child cgroups of a cgroup.
 fn parts(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries
@@ -561,7 +558,7 @@ fn parts(directory: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Removes the cgroups inside a cgroup; says whether there were any and all are gone.
+/// Removes the child cgroups. Returns `true` if there were any and all were removed.
 fn remove_children(directory: &Path) -> bool {
     let parts = parts(directory);
     let mut gone = !parts.is_empty();
@@ -581,7 +578,7 @@ fn make_directory(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Explains the kernel's refusal of a lower memory limit.
+/// Explains why the kernel rejected a lower memory limit.
 fn in_use(error: io::Error, limits: &Limits) -> io::Error {
     match (error.kind(), limits.memory_bytes) {
         (io::ErrorKind::ResourceBusy, Some(bytes)) => io::Error::new(

@@ -108,7 +108,7 @@ fn begin(task: &Operation, cgroup: &Cgroup) -> io::Result<OwnedFd> {
             // SAFETY: exits without running the shim's exit handlers or destructors.
             unsafe { libc::_exit(0) }
         }
-        // The copy is reaped with all other children.
+        // The forked child is reaped with all other children.
         Side::Parent(_) => Ok(report),
     }
 }

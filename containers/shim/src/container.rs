@@ -1,5 +1,5 @@
-//! Starting a container: its cgroup, its namespaces, and the child that builds its root and becomes its
-//! program.
+//! Starts a container: creates its cgroup and namespaces, and forks the child that sets up the rootfs and executes
+//! the container's command.
 
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub struct Started {
     pub guard: Option<Guard>,
 }
 
-/// Starts the container, and returns when its program has been executed.
+/// Starts the container, and returns once its command has been executed.
 pub fn start(bundle: &Bundle, users: Option<&Users>, stdio: [RawFd; 3]) -> Result<Started> {
     let cgroup = bundle.launch.cgroup.as_ref();
     let started = prepare(bundle).and_then(|()| spawn(bundle, users, stdio));
@@ -81,7 +81,7 @@ fn spawn(bundle: &Bundle, users: Option<&Users>, stdio: [RawFd; 3]) -> Result<St
     }
 }
 
-/// Runs in the child, which starts as a copy of the shim and becomes the container's program.
+/// Runs in the forked child: sets up the container and executes its command.
 fn become_container(
     bundle: &Bundle,
     users: Option<&Users>,
@@ -119,7 +119,7 @@ fn become_container(
     }
 }
 
-/// Namespaces that are made by the clone, and those that are joined or made after it.
+/// The namespaces that `clone` creates, and those that are joined or created afterward.
 struct Namespaces {
     create: libc::c_int,
     join: Vec<(libc::c_int, OwnedFd, String)>,
@@ -165,7 +165,7 @@ impl Namespaces {
 
     fn join(&self) -> Result<()> {
         for (flag, namespace, path) in &self.join {
-            // SAFETY: an open descriptor and a flag, on a process of one thread.
+            // SAFETY: an open descriptor and a flag, in a single-threaded process.
             let result = unsafe { libc::setns(namespace.as_raw_fd(), *flag) };
             check(result, format_args!("join namespace {path}"))?;
         }

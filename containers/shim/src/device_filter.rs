@@ -58,7 +58,7 @@ pub(crate) fn attach(cgroup: BorrowedFd<'_>, allowed: &[DeviceRule]) -> io::Resu
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// The filter. Registers 2, 3, 4 and 5 hold kind, access, major and minor of the node to be opened or made.
+/// Builds the filter. Registers 2 to 5 hold the device's type, the requested access, and its major and minor number.
 fn program(allowed: &[DeviceRule]) -> Vec<u64> {
     const BLOCK_DEVICE: i32 = 1;
     const CHARACTER_DEVICE: i32 = 2;
@@ -70,7 +70,7 @@ fn program(allowed: &[DeviceRule]) -> Vec<u64> {
         instruction(LOAD_WORD, 4, 1, 4, 0),
         instruction(LOAD_WORD, 5, 1, 8, 0),
     ];
-    // Making a device node is governed by CAP_MKNOD; only opening one is governed here.
+    // `CAP_MKNOD` controls the creation of device nodes; this filter only controls opening them.
     program.extend(allow_if(&[], READ | WRITE));
     for DeviceRule { block, major, minor, access } in allowed {
         let mut conditions = vec![(2, if *block { BLOCK_DEVICE } else { CHARACTER_DEVICE })];

@@ -16,7 +16,7 @@ const RETURN: u16 = 0x06;
 
 /// The offset of the flags in a TCP header.
 const FLAGS: u32 = 13;
-/// The flags of the response to a connection attempt.
+/// The TCP flags SYN and ACK.
 const SYN_ACK: u32 = 0x12;
 
 /// Drops SYN-ACK packets. The filter returns the number of bytes of a packet to keep.
@@ -28,13 +28,13 @@ static DROP_SYN_ACK: [libc::sock_filter; 5] = [
     instruction(RETURN, 0, u32::MAX),
 ];
 
-/// An instruction; `skip` is the number of those that a jump leaves out.
+/// Builds an instruction. `skip` is the number of instructions that a jump skips if its condition is false.
 const fn instruction(code: u16, skip: u8, k: u32) -> libc::sock_filter {
     libc::sock_filter { code, jt: 0, jf: skip, k }
 }
 
-/// Keeps a TCP socket that listens or is connected, and those that it accepts, from ever being connected to anything else.
-/// Nothing can undo this, and a second call fails.
+/// Prevents a listening or connected TCP socket, and the sockets accepted from it, from opening new connections.
+/// This is irreversible, and a second call fails.
 pub fn forbid_connect(socket: BorrowedFd<'_>) -> io::Result<()> {
     let program =
         libc::sock_fprog { len: DROP_SYN_ACK.len() as u16, filter: DROP_SYN_ACK.as_ptr().cast_mut() };
@@ -44,7 +44,7 @@ pub fn forbid_connect(socket: BorrowedFd<'_>) -> io::Result<()> {
 
 fn set<T>(socket: BorrowedFd<'_>, option: i32, value: &T) -> io::Result<()> {
     let (value, length) = (ptr::from_ref(value).cast(), mem::size_of::<T>() as libc::socklen_t);
-    // SAFETY: pointer and length describe a value of the option's type. The kernel copies it, and the program that it names.
+    // SAFETY: pointer and length describe a value of the option's type. The kernel copies it and the BPF program.
     let result = unsafe { libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, option, value, length) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }

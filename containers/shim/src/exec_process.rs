@@ -25,7 +25,7 @@ pub struct ExecProcess {
 }
 
 impl PendingExec {
-    /// Starts a program in the container whose first process is `target`, inside all of `cgroups`.
+    /// Starts a process in the container whose main process is `target`, and places it in all of `cgroups`.
     pub fn of(target: &OwnedFd, cgroups: &[&Cgroup], program: &Program<'_>) -> Result<Self> {
         let (reports, child_reports) = sys::message_pair()?;
         sys::set_nonblocking(&reports).map_err(|error| Failure::io("set non-blocking mode", &error))?;
@@ -53,7 +53,7 @@ impl PendingExec {
         self.reports.as_raw_fd()
     }
 
-    /// Reads the messages that have arrived. None: neither started nor failed yet.
+    /// Reads the pending messages. Returns `None` while the process has neither started nor failed.
     pub fn receive(&mut self) -> Option<Result<ExecProcess>> {
         let mut buffer = [0_u8; 4096];
         loop {
@@ -94,7 +94,7 @@ impl PendingExec {
 fn enter(target: &OwnedFd, program: &Program<'_>, reports: &OwnedFd) -> Result<()> {
     let mut namespaces = libc::CLONE_NEWNS | libc::CLONE_NEWPID | libc::CLONE_NEWUTS;
     namespaces |= libc::CLONE_NEWIPC | libc::CLONE_NEWNET | libc::CLONE_NEWCGROUP;
-    // SAFETY: an open pidfd and flags, on a process of one thread; and calls on this process only.
+    // SAFETY: an open pidfd and flags, in a single-threaded process; the calls affect only this process.
     unsafe {
         check(libc::prctl(libc::PR_SET_DUMPABLE, 0), "PR_SET_DUMPABLE")?;
         check(libc::setns(target.as_raw_fd(), namespaces), "enter the container")?;

@@ -16,7 +16,7 @@ use crate::reaper::REAP_TIMEOUT;
 use crate::sys::{self, Child, Failure};
 use crate::users::Users;
 
-/// How often removal of a cgroup is tried again while its killed processes are dying, and for how long.
+/// The retry interval and the timeout for removing a cgroup whose killed processes are still exiting.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(5);
 const SWEEP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -49,7 +49,7 @@ struct Execution {
 }
 
 impl Execution {
-    /// Terminates the process: through its reaper if it has one, and by force if that does not exit in time.
+    /// Terminates the process through its reaper, if it has one, and kills it if the reaper does not exit in time.
     fn terminate(&mut self, pid: i32) {
         if !self.contained || self.timed_out {
             (self.timed_out, self.deadline) = (true, None);
@@ -58,7 +58,7 @@ impl Execution {
         (self.timed_out, self.deadline) = (true, Some(Instant::now() + REAP_TIMEOUT * 2));
         // Descendants in other process groups are out of the reaper's reach.
         for other in self.cgroup.iter().flat_map(Cgroup::processes).filter(|other| *other != pid) {
-            // SAFETY: a signal to a process of this cgroup; a race can at worst hit a zombie's number.
+            // SAFETY: signals a process of this cgroup; at worst, a race hits a zombie's PID.
             unsafe { libc::kill(other, libc::SIGKILL) };
         }
         let _ = self.signal(libc::SIGTERM);
@@ -129,7 +129,7 @@ impl Execs {
         let mut process = bundle.spec.process.clone();
         process.args = exec.args;
         for entry in exec.env {
-            // Most programs take the first of two variables with the same name.
+            // Most applications use the first of two variables with the same name.
             let name = entry.split('=').next();
             process.env.retain(|known| known.split('=').next() != name);
             process.env.push(entry);
@@ -149,7 +149,7 @@ impl Execs {
             reaped: exec.contained,
             tty: exec.tty,
         };
-        // The program gets its own cgroup, so that it can be killed together with its descendants.
+        // The process gets its own cgroup, so that it can be killed together with its descendants.
         self.begun += 1;
         let part = container.map(|cgroup| cgroup.divide(&format!("exec-{}", self.begun))).transpose();
         let cgroup = part.map_err(|error| Failure::setup(error.to_string()))?.flatten();

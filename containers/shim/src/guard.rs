@@ -8,16 +8,16 @@ use rswarm_shim::cgroup::Cgroup;
 use crate::process::kill_and_reap;
 use crate::sys::{self, Child, Result, Side};
 
-/// Kills the container when the shim exits, unless it is dropped before.
+/// Kills the container when the shim exits, unless the guard is dropped first.
 pub struct Guard {
     child: Child,
-    /// Closed when the shim ends, however that happens.
+    /// Closed when the shim exits for any reason.
     _hold: OwnedFd,
 }
 
 impl Guard {
-    /// Starts the guard of a container. Of the shim's descriptors it keeps standard input, which is the lock:
-    /// the lock is not released before the container is dead.
+    /// Starts the guard process for a container. It inherits the shim's stdin, which is the lock file, so the lock
+    /// stays held until the container is dead.
     pub fn begin(container: &Child, cgroup: Option<&Cgroup>) -> Result<Self> {
         let (held, hold) = sys::pipe()?;
         match sys::clone(0, None)? {

@@ -11,7 +11,7 @@ const CONTROLLER: &str = "hugetlb";
 /// The kernel's directory of supported sizes.
 const SIZES: &str = "/sys/kernel/mm/hugepages";
 
-/// The size of a page as control files and runtimes write it: `2MB`.
+/// Formats a page size as cgroup files and OCI runtimes do, such as `2MB`.
 pub fn name(size: u64) -> String {
     match size {
         size if size >= 1 << 30 => format!("{}GB", size >> 30),
@@ -20,7 +20,7 @@ pub fn name(size: u64) -> String {
     }
 }
 
-/// The size in bytes for such a name.
+/// Parses a page size such as `2MB` into bytes.
 pub fn size(name: &str) -> Option<u64> {
     let end = name.find(|c: char| !c.is_ascii_digit())?;
     let shift = match &name[end..] {
@@ -32,7 +32,7 @@ pub fn size(name: &str) -> Option<u64> {
     name[..end].parse::<u64>().ok()?.checked_mul(1 << shift)
 }
 
-/// The name under which nodes offer pages of a size as a resource, and tasks reserve them.
+/// The resource name under which nodes advertise, and tasks reserve, huge pages of this size.
 pub fn kind(size: u64) -> String {
     format!("hugepages-{}", name(size))
 }
@@ -59,7 +59,7 @@ pub fn pages(size: u64) -> (u64, u64) {
 }
 
 impl Layout {
-    /// Explains why the use of huge pages of a size cannot be limited here. None: it can be.
+    /// The reason why huge pages of this size cannot be limited on this host, or `None` if they can.
     pub fn lacks_huge_pages(&self, size: u64) -> Option<String> {
         let of = name(size);
         if self.hugetlb_hierarchy().is_none() {
@@ -86,7 +86,7 @@ impl Layout {
 }
 
 impl Cgroup {
-    /// Limits how much memory in huge pages is used and reserved. A limit below the present use is refused.
+    /// Limits huge page usage and reservations. A limit below the current usage is rejected.
     pub fn limit_huge_pages(&self, limits: &Limits) -> io::Result<()> {
         if limits.huge_pages.is_empty() {
             return Ok(());
@@ -109,14 +109,14 @@ impl Cgroup {
                 ),
                 _ => error,
             })?;
-            // With this limit, a process that reserves too much gets an error at once, and is not killed when
-            // it uses the memory. Older kernels only limit use; reservations made before remain.
+            // With a reservation limit, a process that maps too much gets an error up front instead of being killed
+            // on first access. Older kernels only limit usage. Existing reservations are unaffected.
             let _ = self.set(controller, &reserved, &bytes.to_string(), false);
         }
         Ok(())
     }
 
-    /// Lifts the limits of sizes that no longer have one.
+    /// Removes the limits for page sizes that are no longer in `limits`.
     pub fn lift_huge_pages(&self, limits: &Limits) {
         let Some(controller) = self.layout.hugetlb_hierarchy() else { return };
         for size in sizes().into_iter().filter(|size| !limits.huge_pages.contains_key(size)) {

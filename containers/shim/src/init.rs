@@ -6,18 +6,18 @@ use std::ptr;
 
 use crate::sys::{Result, check};
 
-/// Forks: returns in the child, which becomes the program, and never in process 1.
+/// Forks. Returns only in the child, which becomes the main process; the parent stays PID 1.
 pub fn split() -> Result<()> {
     hide_arguments();
-    // SAFETY: calls on this process, which has one thread, only; sets and the status are valid for writing.
+    // SAFETY: the calls affect only this single-threaded process; the sets and the status are valid for writing.
     unsafe {
         let (mut all, mut before): (libc::sigset_t, libc::sigset_t) = (mem::zeroed(), mem::zeroed());
         libc::sigfillset(&raw mut all);
-        // From here on, no signal to process 1 is lost.
+        // From here on, no signal to PID 1 is lost.
         check(libc::sigprocmask(libc::SIG_SETMASK, &raw const all, &raw mut before), "sigprocmask")?;
         match check(libc::fork(), "fork from the init")? as i32 {
             0 => {
-                // Signals from the terminal's keys go to the program and not to its init.
+                // Terminal-generated signals, such as Ctrl-C, go to the main process instead of init.
                 libc::setpgid(0, 0);
                 if libc::isatty(0) == 1 {
                     libc::tcsetpgrp(0, libc::getpid());
@@ -48,12 +48,10 @@ fn guard(program: i32, signals: &libc::sigset_t) -> ! {
     }
 }
 
-/// Removes the shim's arguments from the process list that the container can see, because they contain paths
-/// of the machine.
+/// Hides the shim's arguments from the container's process list, because they contain host paths.
 pub fn hide_arguments() {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // proc(5): the third field follows the name, which is in parentheses; 48 and 49 say where the arguments
-    // are.
+    // See proc(5): field 3 follows the parenthesized name; fields 48 and 49 are `arg_start` and `arg_end`.
     let mut fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(48 - 3);
     let mut address = || fields.next().and_then(|field| field.parse::<usize>().ok()).filter(|at| *at > 0);
     let (Some(start), Some(end)) = (address(), address()) else { return };
@@ -64,8 +62,7 @@ pub fn hide_arguments() {
     }
 }
 
-/// Reaps every child that has ended. If the program is among them, the init exits, and with it the whole
-/// container.
+/// Reaps all exited children. If the main process is among them, init exits, which stops the container.
 fn reap(program: i32) {
     loop {
         let mut status = 0;

@@ -1,5 +1,5 @@
-//! A log in the machine's journal, by its native protocol: a datagram with fields for each entry. If the
-//! journal is too slow or restarts, entries are lost and counted.
+//! The journald log driver. It uses the native protocol, with one datagram per entry. If journald is too slow or
+//! restarts, entries are dropped and counted.
 
 use std::os::unix::net::UnixDatagram;
 
@@ -40,7 +40,7 @@ impl Journal {
 }
 
 fn entry(fields: &[u8], stream: Stream, text: &[u8], partial: bool) -> Vec<u8> {
-    // Priorities of syslog: `err` for standard error, `info` for standard output.
+    // Syslog priorities: `err` for standard error, `info` for standard output.
     let priority: &[u8] = if stream == Stream::Stderr { b"3" } else { b"6" };
     let mut entry = fields.to_vec();
     field(&mut entry, "PRIORITY", priority);
@@ -51,7 +51,7 @@ fn entry(fields: &[u8], stream: Stream, text: &[u8], partial: bool) -> Vec<u8> {
     entry
 }
 
-/// `NAME=value` and a newline; a value that contains a newline is sent with its length before it.
+/// Appends `NAME=value` and a newline. A value that contains a newline is length-prefixed.
 fn field(entry: &mut Vec<u8>, name: &str, value: &[u8]) {
     entry.extend_from_slice(name.as_bytes());
     if value.contains(&b'\n') {

@@ -15,7 +15,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 
-/// Reads an open file of the kernel again, from its beginning.
+/// Rereads an open procfs or cgroup file from the start.
 pub fn reread(file: &File, text: &mut Vec<u8>) -> io::Result<()> {
     let mut chunk = [0; 4096];
     text.clear();
@@ -27,27 +27,27 @@ pub fn reread(file: &File, text: &mut Vec<u8>) -> io::Result<()> {
     }
 }
 
-/// Whether this process runs in a user namespace that is not the machine's own. There it may not make
-/// devices, set `trusted.*` attributes or use ids that are not mapped.
+/// Whether this process runs outside the initial user namespace. If so, it cannot create device nodes, set
+/// `trusted.*` attributes or use unmapped IDs.
 pub fn in_user_namespace() -> bool {
     let map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
     !map.split_whitespace().eq(["0", "0", "4294967295"])
 }
 
-/// Whether overlayfs takes an option for each layer, as it does from Linux 6.8 on. Earlier versions refuse the mount,
-/// and write that into the kernel's log.
+/// Whether overlayfs supports `lowerdir+`, one option per layer (Linux 6.8 and later). Older kernels reject the mount
+/// and log an error.
 pub fn overlay_takes_single_layers() -> bool {
     std::fs::read_to_string("/proc/sys/kernel/osrelease").is_ok_and(|release| version(&release) >= (6, 8))
 }
 
-/// The first two numbers of a kernel's release, such as `6.1.0-59-cloud-amd64`.
+/// The major and minor version of a kernel release such as `6.1.0-59-cloud-amd64`.
 fn version(release: &str) -> (u32, u32) {
     let mut numbers =
         release.split(|c: char| !c.is_ascii_digit()).map(|digits| digits.parse::<u32>().unwrap_or(0));
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
 }
 
-/// Decides whether core dumps of this process, and of those that it will start, contain their own memory.
+/// Sets whether core dumps of this process and its future children include their memory (`coredump_filter`).
 pub fn dump_own_memory(dumped: bool) -> std::io::Result<()> {
     const KINDS: &str = "/proc/self/coredump_filter";
     const OWN: u32 = 1;
@@ -57,7 +57,7 @@ pub fn dump_own_memory(dumped: bool) -> std::io::Result<()> {
     std::fs::write(KINDS, format!("{kinds:#x}"))
 }
 
-/// The capabilities that Linux has, without `CAP_`, in the order of their numbers.
+/// All Linux capabilities, without the `CAP_` prefix, in numeric order.
 pub const ALL_CAPABILITIES: [&str; 41] = [
     "CHOWN",
     "DAC_OVERRIDE",

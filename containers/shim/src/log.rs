@@ -72,7 +72,7 @@ impl Log {
         pending.drain(..pending.len() - rest);
     }
 
-    /// Writes the unfinished lines as if they had been finished.
+    /// Flushes incomplete lines as complete ones.
     pub fn finish(&mut self) {
         for stream in [Stream::Stdout, Stream::Stderr] {
             if !self.pending[stream as usize].is_empty() {
@@ -92,8 +92,8 @@ impl Log {
     }
 }
 
-/// The next part of a line from `at` on: its tag, its text, and the start of the following part. None: the
-/// line is incomplete.
+/// Returns the next line or fragment starting at `at`: its CRI tag, its text, and the offset of the next one. Returns
+/// `None` if the line is incomplete.
 fn part(text: &[u8], at: usize) -> Option<(u8, &[u8], usize)> {
     let rest = &text[at..];
     let window = &rest[..rest.len().min(LINE_MAX + 1)];

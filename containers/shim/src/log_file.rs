@@ -1,5 +1,5 @@
-//! A log in files, rotated by size and compressed: `log` is written to, `log.1` came before it, `log.2.gz`
-//! before that. When the disk is full, lines are dropped and counted.
+//! Log files with size-based rotation and compression: `log` is the current file, followed by `log.1`, `log.2.gz`
+//! and so on. When the disk is full, lines are dropped and counted.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -60,11 +60,11 @@ impl LogFile {
             return;
         }
         self.dropped_bytes += length;
-        // Part of the lines may have been written; it must not run into the next line.
+        // Truncate a partial write, so that it does not run into the next line.
         let _ = file.set_len(self.size);
     }
 
-    /// Ends the log: a compression in progress is abandoned.
+    /// Closes the log, and aborts any compression in progress.
     pub fn finish(&mut self) {
         if let Some(Compressor { pid, .. }) = self.compressor.take() {
             // SAFETY: a signal to our own child, which is not reaped before the wait for it.
@@ -118,13 +118,12 @@ impl LogFile {
     fn compress(&self) -> io::Result<Compressor> {
         let mut from = File::open(numbered(&self.path, 1))?;
         let to = OpenOptions::new().create(true).write(true).truncate(true).open(self.unfinished())?;
-        // A reader that follows the log identifies files by their inodes. The comment names the original's,
-        // so that the reader recognizes the compressed file; the times distinguish it from a later file with
-        // the same inode.
+        // A reader that follows the log identifies files by inode. The gzip comment records the original's inode,
+        // so that the reader recognizes the compressed file, and its mtime, in case the inode is reused.
         let data = from.metadata()?;
         let made_of = format!("{} {} {}", data.ino(), data.mtime(), data.mtime_nsec());
-        // SAFETY: the shim has one thread, so its fork may keep using the allocator; the calls are on itself
-        // only.
+        // SAFETY: the shim is single-threaded, so the child may keep using the allocator; the calls affect only
+        // the child.
         match unsafe { libc::fork() } {
             -1 => Err(io::Error::last_os_error()),
             0 => {

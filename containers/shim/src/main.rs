@@ -78,7 +78,7 @@ fn main() -> ExitCode {
         libc::setsid();
         libc::prctl(libc::PR_SET_NAME, c"rswarm-shim".as_ptr());
         libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1);
-        // The daemon has huge pages disabled. Containers must not inherit that.
+        // The daemon disables transparent huge pages. Containers must not inherit that.
         libc::prctl(libc::PR_SET_THP_DISABLE, 0, 0, 0, 0);
         libc::signal(libc::SIGPIPE, libc::SIG_IGN);
         reset_internal_signals();
@@ -86,7 +86,7 @@ fn main() -> ExitCode {
         // The shim must not keep the daemon's working directory in use.
         libc::chdir(c"/".as_ptr());
     }
-    // The daemon's core dumps have no memory. Without `/proc`, there is no such setting to reset.
+    // The daemon excludes memory from its core dumps. Without `/proc`, there is no such setting to reset.
     let _ = rswarm_shim::dump_own_memory(true);
     match bundle.and_then(|bundle| run(&bundle, &run_directory)) {
         Ok(()) => ExitCode::SUCCESS,
@@ -105,16 +105,14 @@ fn main() -> ExitCode {
     }
 }
 
-/// Resets two signals that belong to the C library. It ignores them in processes that it starts without
-/// copying the parent, as the daemon starts the shim, and its functions refuse to change that. Containers
-/// would inherit it.
+/// Resets the two signals that glibc reserves. `posix_spawn`, which the daemon uses to start the shim, leaves them
+/// ignored, and the libc wrappers reject any change to them. Containers would inherit that disposition.
 fn reset_internal_signals() {
     // The default action, no flags and an empty mask, in the kernel's layout on any architecture.
     let default = [0_u64; 4];
     for signal in [32, 33] {
         let none = ptr::null_mut::<u64>();
-        // SAFETY: the structure is as long as the kernel's, and outlives the call; the length is that of its
-        // set.
+        // SAFETY: the structure has the kernel's size and outlives the call; 8 is the size of its signal set.
         unsafe { libc::syscall(libc::SYS_rt_sigaction, signal, default.as_ptr(), none, 8_usize) };
     }
 }
@@ -152,7 +150,7 @@ fn run(bundle: &Bundle, run_directory: &Path) -> Result<()> {
     if let Err(error) = save_state(run_directory, &running) {
         eprintln!("cannot save the state in {}: {error}", run_directory.display());
     }
-    // After the container has started, because it must not inherit the shim's protection.
+    // Set after the container has started, because it must not inherit the shim's OOM protection.
     let _ = fs::write("/proc/self/oom_score_adj", "-999");
     report_ready(&Ready::Running(running.clone()));
     let log = Log::open(bundle.directory.join(LOG_FILE), bundle.launch.log, &bundle.launch.journal);
@@ -175,7 +173,7 @@ fn run(bundle: &Bundle, run_directory: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Writes the one line to standard output, and replaces that by the null device.
+/// Writes the `Ready` line to stdout, then redirects stdout to `/dev/null`.
 fn report_ready(ready: &Ready) {
     let mut line = serde_json::to_vec(ready).unwrap_or_default();
     line.push(b'\n');
@@ -200,8 +198,8 @@ fn block_signals() -> Result<OwnedFd> {
     }
 }
 
-/// Listens in the run directory. Its path may be longer than a socket address allows, so it is named by
-/// descriptor.
+/// Listens on the socket in the run directory. The path may be too long for a socket address, so it goes through
+/// `/proc/self/fd`.
 fn listen(run_directory: &Path) -> Result<UnixListener> {
     let directory = sys::open(run_directory, libc::O_PATH | libc::O_DIRECTORY)?;
     let path = format!("/proc/self/fd/{}/{SOCKET_FILE}", directory.as_raw_fd());

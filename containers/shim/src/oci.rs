@@ -1,5 +1,5 @@
-//! The OCI specification in the form that another runtime needs: complete, with numeric users where ours has
-//! names, and without the settings that the shim applies itself.
+//! Adapts the OCI specification for an external runtime: fills in the missing fields, resolves user names to IDs,
+//! and removes the settings that the shim applies itself.
 
 use std::path::Path;
 
@@ -8,11 +8,11 @@ use serde_json::{Map, Value, json};
 use crate::process::User;
 use crate::rootfs::DEFAULT_SYSCTLS;
 
-/// Facts about this machine and the container's root that the specification depends on.
+/// The properties of the host and the container's rootfs that the specification depends on.
 pub struct Facts<'a> {
     /// The directory of the container's root.
     pub root: &'a Path,
-    /// The user that the container's program runs as.
+    /// The user that the container runs as.
     pub user: &'a User,
     /// Whether this process may raise resource limits.
     pub may_raise: bool,
@@ -20,11 +20,11 @@ pub struct Facts<'a> {
     pub ceiling: &'a dyn Fn(&str) -> Option<u64>,
     /// The `oom_score_adj` of this process.
     pub oom_score_adj: i32,
-    /// Whether the kernel has a setting of this name.
+    /// Whether the kernel has a sysctl with this name.
     pub has_sysctl: &'a dyn Fn(&str) -> bool,
 }
 
-/// Completes our specification for a runtime that adds nothing of its own.
+/// Completes the specification for an external runtime, which applies no defaults.
 pub fn adapted(mut spec: Value, facts: &Facts<'_>) -> Value {
     spec["root"]["path"] = json!(facts.root);
     adapt_process(&mut spec["process"], facts);
@@ -44,7 +44,7 @@ fn adapt_process(process: &mut Value, facts: &Facts<'_>) {
     process["user"] =
         json!({"uid": user.uid, "gid": user.gid, "additionalGids": user.groups, "umask": 0o022});
     if user.uid != 0 {
-        // As in the kernel, when a user other than root executes a program.
+        // Match the kernel's behavior when a non-root user calls `execve`.
         for set in ["effective", "permitted"] {
             process["capabilities"][set] = json!([]);
         }
@@ -57,7 +57,7 @@ fn adapt_process(process: &mut Value, facts: &Facts<'_>) {
     if facts.may_raise {
         return;
     }
-    // Other runtimes refuse to start the container if a limit cannot be set.
+    // External runtimes fail to start the container if an rlimit cannot be set.
     if let Value::Array(limits) = &mut process["rlimits"] {
         limits.iter_mut().filter_map(Value::as_object_mut).for_each(|limit| lower(limit, facts.ceiling));
     }

@@ -1,4 +1,4 @@
-//! The container's root: an overlay of the image's layers and the container's own.
+//! The container's rootfs: an overlay of the image layers and the writable layer.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -36,16 +36,15 @@ fn mount_layers(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     if sys::in_user_namespace() {
         overlay.set("userxattr", None).map_err(|error| Failure::io("overlay userxattr", &error))?;
     }
-    // The writable layer is never read again once the container has ended. Without this option, each unmount
-    // would wait until all pending writes to the underlying file system are on the disk.
+    // The writable layer need not survive a crash. Without this option, each unmount would sync the whole
+    // underlying file system.
     overlay.set("volatile", None).map_err(|error| Failure::io("overlay volatile", &error))?;
     set("upperdir", &launch.upper)?;
     set("workdir", &launch.work)?;
     sys::move_mount(&overlay.mount(0)?, &target)
 }
 
-/// Mounts with all layers in one option string. It holds at most a page, so each layer is named by its
-/// descriptor.
+/// Mounts with all layers in one option string. That is limited to one page, so layers are referenced by descriptor.
 fn mount_overlay_in_one(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     let launch = &bundle.launch;
     let directories = launch.lower.iter().chain([&launch.upper, &launch.work]);
@@ -61,9 +60,8 @@ fn mount_overlay_in_one(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     mount_legacy(overlay, &c_path(mount_point)?, overlay, 0, Some(&data), "mount overlay")
 }
 
-/// Puts files in the place of links at the targets of our own files, such as `/etc/resolv.conf`. In images of
-/// whole systems they lead to the files of a service that does not run, or into a directory that a later mount
-/// covers.
+/// Replaces symlinks with regular files at the mount targets of generated files, such as `/etc/resolv.conf`. In full
+/// OS images, they point to the files of a service that is not running, or into a directory that a later mount hides.
 fn replace_links(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     let root = sys::open(mount_point, libc::O_PATH | libc::O_DIRECTORY)?;
     let is_ours = |mount: &&Mount| {

@@ -11,7 +11,7 @@ pub fn create_path(root: &OwnedFd, path: &str, directory: bool) -> io::Result<Ow
     create_path_with_links(root, path, directory, LINKS_MAX)
 }
 
-/// As many links as the kernel follows in one path.
+/// The kernel's limit on symlinks followed in one path.
 const LINKS_MAX: usize = 40;
 
 fn create_path_with_links(root: &OwnedFd, path: &str, directory: bool, links: usize) -> io::Result<OwnedFd> {
@@ -65,7 +65,7 @@ fn link(parent: &OwnedFd, name: &str) -> io::Result<Option<String>> {
     }
 }
 
-/// The path to which a link at `path` leads, without `..`. As in the kernel, the root is its own parent.
+/// Resolves the target of the symlink at `path` to a path without `..`. As in the kernel, the root is its own parent.
 fn beneath(path: &str, target: &str) -> String {
     let mut names: Vec<&str> = if target.starts_with('/') { Vec::new() } else { path.split('/').collect() };
     names.pop();
@@ -79,7 +79,7 @@ fn beneath(path: &str, target: &str) -> String {
     format!("/{}", names.join("/").trim_start_matches('/'))
 }
 
-/// Makes a directory or an empty file.
+/// Creates a directory or an empty file.
 pub fn make(parent: &OwnedFd, name: &str, directory: bool) -> io::Result<()> {
     let name = std::ffi::CString::new(name).map_err(|_| io::Error::from_raw_os_error(libc::EINVAL))?;
     let at = parent.as_raw_fd();
@@ -95,7 +95,7 @@ pub fn make(parent: &OwnedFd, name: &str, directory: bool) -> io::Result<()> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Opens the file or directory at `path`, if it exists. Symbolic links anywhere in the path are refused.
+/// Opens the file or directory at `path`, if it exists. Fails if any path component is a symlink.
 pub fn existing(root: &OwnedFd, path: &str) -> Result<Option<OwnedFd>> {
     match sys::open_beneath(root.as_fd(), path, libc::O_PATH, RESOLVE_IN_ROOT | RESOLVE_NO_SYMLINKS) {
         Ok(target) => Ok(Some(target)),

@@ -1,5 +1,5 @@
-//! The last steps before a process becomes the container's program: standard streams, user, capabilities,
-//! filters, and the search for the program itself. Also how the process reports a failure.
+//! The final setup before `execve`: standard streams, user, capabilities, seccomp filters and the `PATH` lookup.
+//! Also covers how the child reports a failure.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -20,27 +20,27 @@ use crate::sys::{self, Child, Failure, RESOLVE_IN_ROOT, Result, c_string, check,
 use crate::terminal;
 use crate::users::Users;
 
-/// A program to execute, with its surroundings.
+/// A command to execute, with its process settings.
 pub struct Program<'a> {
     pub process: &'a Process,
-    /// The container's own user ids, if it has them.
+    /// The container's user namespace, if it has one.
     pub users: Option<&'a Users>,
     pub user: &'a str,
-    /// Groups besides the user's own.
+    /// Supplementary groups.
     pub groups: &'a [String],
     pub seccomp: &'a [Vec<libc::sock_filter>],
     pub stdio: [RawFd; 3],
-    /// The container's first program, which gets ownership of its output pipes.
+    /// Whether this is the container's main process, which gets ownership of its output pipes.
     pub first: bool,
-    /// The program is the child of our init, which is process 1.
+    /// Whether the process runs as a child of rswarm's init (PID 1).
     pub init: bool,
-    /// The program is the child of a [reaper](crate::reaper).
+    /// Whether the process runs as a child of a [reaper](crate::reaper).
     pub reaped: bool,
-    /// The program gets a terminal of this size instead of `stdio`.
+    /// If set, the process gets a terminal of this size instead of `stdio`.
     pub tty: Option<WindowSize>,
 }
 
-/// Runs a child's work, which ends by executing another program or by reporting a failure to the shim.
+/// Runs `work` in a forked child. It either calls `execve` or fails, which is reported to the shim.
 pub fn report_and_exit(report: &OwnedFd, work: impl FnOnce() -> Result<()>) -> ! {
     if let Err(failure) = work() {
         let mut message = vec![b'E'];
@@ -52,7 +52,7 @@ pub fn report_and_exit(report: &OwnedFd, work: impl FnOnce() -> Result<()>) -> !
     unsafe { libc::_exit(125) }
 }
 
-/// Waits until a child has executed its program or failed. Returns our end of its terminal, if it has one.
+/// Waits until a child has called `execve` or failed. Returns the master side of its terminal, if it has one.
 pub fn reported(socket: &OwnedFd) -> Result<Option<OwnedFd>> {
     let mut terminal = None;
     let mut buffer = [0_u8; 4096];
@@ -76,7 +76,7 @@ pub fn failure(message: &[u8]) -> Failure {
     }
 }
 
-/// The exit code for a wait status, and the signal if one ended the process.
+/// The exit code for a wait status, and the signal that killed the process, if any.
 pub fn exit_code(status: i32) -> (i32, Option<i32>) {
     if libc::WIFSIGNALED(status) {
         let signal = libc::WTERMSIG(status);
@@ -88,11 +88,11 @@ pub fn exit_code(status: i32) -> (i32, Option<i32>) {
 
 pub fn kill_and_reap(child: &Child) {
     let _ = sys::pidfd_signal(&child.pidfd, libc::SIGKILL);
-    // SAFETY: waits for our own child; the status is not asked for.
+    // SAFETY: waits for our own child; the status pointer may be null.
     unsafe { libc::waitpid(child.pid, ptr::null_mut(), 0) };
 }
 
-/// Executes the program on a new terminal, after sending the terminal's other end to the shim.
+/// Executes the command on a new terminal, after sending the master side to the shim.
 pub fn become_program_on_terminal(program: &Program<'_>, size: WindowSize, report: &OwnedFd) -> Result<()> {
     let (master, slave) = terminal::open(size)?;
     sys::send_with_fds(report.as_raw_fd(), b"T", &[master.as_raw_fd()])
@@ -104,7 +104,7 @@ pub fn become_program_on_terminal(program: &Program<'_>, size: WindowSize, repor
     become_program(&Program { stdio: [slave.as_raw_fd(); 3], ..*program })
 }
 
-/// Executes the program; returns only if that fails.
+/// Executes the command; returns only on failure.
 pub fn become_program(program: &Program<'_>) -> Result<()> {
     let process = program.process;
     let user = User::find(Path::new("/"), program.user, program.groups)?;
@@ -115,7 +115,7 @@ pub fn become_program(program: &Program<'_>) -> Result<()> {
     }
     process.rlimits.iter().try_for_each(set_rlimit)?;
     let adjustment = process.oom_score_adj.unwrap_or(0).to_string();
-    // Lowering the value needs a privilege that not every daemon has; the present value will do.
+    // Lowering the value needs a privilege that the daemon may lack; the current value is then kept.
     let _ = std::fs::write("/proc/self/oom_score_adj", adjustment);
     enter_workdir(&process.cwd)?;
     let mut env = process.env.clone();
@@ -131,7 +131,7 @@ pub fn become_program(program: &Program<'_>) -> Result<()> {
             check(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), "PR_SET_NO_NEW_PRIVS")?;
         }
         // A container without its shim would have no log and no exit record. The kernel clears this setting
-        // when the user changes, so it comes after.
+        // when the user changes, so it is set afterward.
         check(libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL), "PR_SET_PDEATHSIG")?;
         for signal in 1..=64 {
             libc::signal(signal, libc::SIG_DFL);
@@ -182,12 +182,12 @@ fn take_stdio(program: &Program<'_>, user: &User) -> Result<()> {
         for stream in 0..3 {
             let mut status: libc::stat = mem::zeroed();
             let known = libc::fstat(stream, &raw mut status) == 0;
-            // Programs that reopen /dev/stdout need permission for it, whatever user they run as.
+            // Applications that reopen `/dev/stdout` need permission for it, whichever user they run as.
             if program.first && known && status.st_mode & libc::S_IFMT == libc::S_IFIFO {
                 let _ = libc::fchown(stream, uid, gid);
             }
             if program.tty.is_some() {
-                // The group of terminals stays as it is.
+                // A terminal keeps its group.
                 let _ = libc::fchown(stream, uid, libc::gid_t::MAX);
             }
         }
@@ -232,7 +232,7 @@ fn resource(kind: &str) -> Result<libc::__rlimit_resource_t> {
     })
 }
 
-/// The present limit of this process, by its name in a specification.
+/// The current rlimit of this process, by its OCI name.
 pub fn rlimit(kind: &str) -> Result<libc::rlimit> {
     let mut value = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: `value` is valid for writing.
@@ -248,7 +248,7 @@ fn set_rlimit(limit: &Rlimit) -> Result<()> {
         if libc::setrlimit(resource, &raw const value) == 0 {
             return Ok(());
         }
-        // Raising the hard limit needs CAP_SYS_RESOURCE; without it the present hard limit stays.
+        // Raising the hard limit needs `CAP_SYS_RESOURCE`; without it, keep the current hard limit.
         value.rlim_max = rlimit(&limit.kind)?.rlim_max;
         value.rlim_cur = limit.soft.min(value.rlim_max);
         check(libc::setrlimit(resource, &raw const value), format_args!("set {}", limit.kind))?;
@@ -275,7 +275,7 @@ fn enter_workdir(path: &str) -> Result<()> {
 
 fn become_user(user: &User, users: Option<&Users>, capabilities: u64) -> Result<()> {
     const VERSION_3: u32 = 0x2008_0522;
-    // In the user namespace of an ordinary user, groups cannot be changed, and there are none to drop.
+    // In an unprivileged user namespace, `setgroups` is denied, and there are no groups to drop.
     let may_have_groups = !sys::in_user_namespace();
     if let Some(users) = users {
         users.enter()?;
@@ -323,8 +323,7 @@ fn load_filter(filter: &[libc::sock_filter]) -> Result<()> {
     check(result, "load the seccomp filter").map(drop)
 }
 
-/// A program to execute, with all its memory allocated in advance: after the filters are loaded, nothing may
-/// be allocated.
+/// A command whose memory is all preallocated, because nothing may be allocated after the seccomp filters are loaded.
 struct Command {
     name: String,
     candidates: Vec<CString>,
@@ -360,7 +359,7 @@ impl Command {
             let error = io::Error::last_os_error();
             match error.raw_os_error() {
                 Some(libc::ENOENT | libc::ENOTDIR) => {}
-                // A later directory of the path may hold a file that can be executed.
+                // A later `PATH` entry may have an executable file.
                 Some(libc::EACCES) => refused = Some(error),
                 _ => return self.failure(126, &error_message(&error)),
             }
@@ -379,7 +378,7 @@ impl Command {
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The user that a program runs as.
+/// The user that a process runs as.
 pub struct User {
     pub uid: u32,
     pub gid: u32,
@@ -388,7 +387,7 @@ pub struct User {
 }
 
 impl User {
-    /// Looks up `""`, `uid[:gid]` or `name[:group]`, and further groups, in the files of a root.
+    /// Resolves `""`, `uid[:gid]` or `name[:group]`, and supplementary groups, against the files under `root`.
     pub fn find(root: &Path, text: &str, groups: &[String]) -> Result<Self> {
         let group = small_file(root, "/etc/group");
         let mut user = Self::find_in(text, &small_file(root, "/etc/passwd"), &group)?;

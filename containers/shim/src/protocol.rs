@@ -12,14 +12,13 @@ use crate::cgroup::{Cgroup, Limits, Usage};
 pub const CONFIG_FILE: &str = "config.json";
 /// A [`Launch`], in the same directory.
 pub const LAUNCH_FILE: &str = "shim.json";
-/// Compiled filters in the order of loading, written by the daemon; absent when the container runs
-/// unconfined.
+/// Compiled seccomp filters in load order, written by the daemon; absent if the container runs unconfined.
 pub const SECCOMP_FILE: &str = "seccomp.bpf";
 /// The current log; older ones are `log.1`, `log.2`, ...
 pub const LOG_FILE: &str = "log";
-/// Appended to the name of a file of the log that has been compressed.
+/// The suffix of a compressed log file.
 pub const COMPRESSED: &str = ".gz";
-/// The socket of the machine's journal.
+/// The journald socket.
 pub const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 /// The shim's own messages, empty unless something is wrong.
 pub const SHIM_LOG_FILE: &str = "shim.log";
@@ -27,7 +26,7 @@ pub const SHIM_LOG_FILE: &str = "shim.log";
 pub const ROOT_DIR: &str = "rootfs";
 /// Marks a bind mount whose files are already owned by the container's mapped host IDs.
 pub const OWNED: &str = "x-rswarm.owned";
-/// The directory for another OCI runtime's files, in the run directory.
+/// The directory for an external OCI runtime's files, in the run directory.
 pub const RUNTIME_DIR: &str = "runtime";
 /// A [`Running`], in the container's run directory.
 pub const STATE_FILE: &str = "state.json";
@@ -35,14 +34,14 @@ pub const STATE_FILE: &str = "state.json";
 pub const SOCKET_FILE: &str = "shim.sock";
 /// Locked for as long as the shim lives, in the run directory.
 pub const LOCK_FILE: &str = "lock";
-/// The error in the exit record of a container whose lease ran out.
+/// The error in the exit record of a container whose lease expired.
 pub const LEASE_OVER: &str = "its lease ran out: its node could not reach the managers";
 /// The error in the exit record of a container that was stopped because its machine shut down.
 pub const SHUT_DOWN: &str = "stopped because its node shut down";
 /// The longest line either side accepts on the socket, in bytes.
 pub const LINE_MAX: usize = 64 * 1024;
 
-/// Milliseconds since the machine's start, sleep included.
+/// Milliseconds since boot, including suspend (`CLOCK_BOOTTIME`).
 pub fn boot_ms() -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the structure is valid for writing; the clock exists since Linux 2.6.39.
@@ -65,23 +64,23 @@ pub struct Launch {
     pub work: PathBuf,
     /// `""`, `uid[:gid]` or `name[:group]`, resolved in the container's own files.
     pub user: String,
-    /// Further groups, by name or number, resolved in the same files.
+    /// Supplementary groups, by name or number, resolved in the same files.
     #[serde(default)]
     pub groups: Vec<String>,
-    /// Process 1 is our init, and the program its child.
+    /// Run rswarm's init as PID 1, with the main process as its child.
     #[serde(default)]
     pub init: bool,
     /// The container's standard input stays open for clients that attach.
     #[serde(default)]
     pub stdin: bool,
-    /// The container's output is held back until a first client attaches, for ten seconds at most. That
-    /// client is never too slow: the container blocks instead, as on a pipe.
+    /// Holds back the container's output until the first client attaches, for at most ten seconds. That client is
+    /// never disconnected for being slow: the container blocks instead, as on a pipe.
     #[serde(default)]
     pub awaits_listener: bool,
     /// The container gets a terminal of this size for its standard streams.
     #[serde(default)]
     pub tty: Option<WindowSize>,
-    /// The cgroup of the container's limits, if this machine has cgroups that we may write.
+    /// The container's cgroup, if this host has writable cgroups.
     pub cgroup: Option<Cgroup>,
     /// The cgroup that the shim itself moves into, if it can.
     pub shims: Option<Cgroup>,
@@ -94,7 +93,7 @@ pub struct Launch {
     /// time.
     #[serde(default)]
     pub lease_ms: Option<u64>,
-    /// Another OCI runtime that creates the container; none: the shim does.
+    /// The external OCI runtime that creates the container; `None` if the shim does.
     #[serde(default)]
     pub runtime: Option<PathBuf>,
     /// How the shim stops the container when it gets SIGTERM itself.
@@ -107,7 +106,7 @@ pub struct Launch {
 pub struct StopOptions {
     /// The stop signal.
     pub signal: i32,
-    /// The time between that and SIGKILL.
+    /// The time between the stop signal and SIGKILL.
     pub grace: Duration,
 }
 
@@ -124,7 +123,7 @@ pub struct LogOptions {
     pub file_bytes_max: u64,
     /// The number of files kept, the current one included; at least one.
     pub files_max: u32,
-    /// Complete files are compressed.
+    /// Whether rotated files are compressed.
     #[serde(default)]
     pub compress: bool,
     /// The log driver.
@@ -138,7 +137,7 @@ pub enum LogDriver {
     /// Files in the container's directory.
     #[default]
     Local,
-    /// The machine's journal, with the fields of [`Launch::journal`].
+    /// The systemd journal, with the fields of [`Launch::journal`].
     Journald,
     /// No log is kept.
     None,
@@ -153,11 +152,11 @@ impl Default for LogOptions {
 /// A running container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Running {
-    /// The container's first process, by its number in the daemon's pid namespace.
+    /// The PID of the container's main process, in the daemon's PID namespace.
     pub pid: i32,
     /// The process's start in clock ticks since boot; together with the pid it identifies one process.
     pub start_ticks: u64,
-    /// The shim's process.
+    /// The shim's PID.
     pub shim_pid: i32,
     /// The time of the start, in nanoseconds since the epoch.
     pub started_unix_ns: u64,
@@ -178,8 +177,7 @@ pub struct Exit {
     pub code: i32,
     /// The signal that killed the container.
     pub signal: Option<i32>,
-    /// The kernel killed one of the container's processes for lack of memory, and the container did not exit
-    /// successfully.
+    /// Whether one of the container's processes was OOM-killed and the container did not exit successfully.
     pub oom_killed: bool,
     /// The container's PID limit, if it has hit that and then failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -197,9 +195,9 @@ pub struct Exit {
 /// The one line that a shim writes to its standard output once the container has started or failed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Ready {
-    /// The program has been executed.
+    /// The command has been executed.
     Running(Running),
-    /// The program has not been executed; the exit record gives the reason.
+    /// The command could not be executed; the exit record gives the reason.
     Failed(Exit),
 }
 
@@ -207,61 +205,60 @@ pub enum Ready {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum Request {
-    /// Answered by [`Reply::State`].
+    /// Queries the state. Reply: [`Reply::State`].
     State,
-    /// Signals the first process. Answered by [`Reply::Done`].
+    /// Signals the main process. Reply: [`Reply::Done`].
     Kill { signal: i32 },
-    /// Kills all processes at once. Answered by [`Reply::Done`].
+    /// Kills all processes immediately. Reply: [`Reply::Done`].
     KillAll,
-    /// Answered by [`Reply::Exited`] when the exit record is written.
+    /// Waits for the container to exit. Reply: [`Reply::Exited`], once the exit record is written.
     Wait,
-    /// Answered by [`Reply::Usage`].
+    /// Queries resource usage. Reply: [`Reply::Usage`].
     Usage,
-    /// Changes the limits. Answered by [`Reply::Done`].
+    /// Changes the limits. Reply: [`Reply::Done`].
     Update(Limits),
-    /// Freezes or thaws all processes. Answered by [`Reply::Done`].
+    /// Freezes or thaws all processes. Reply: [`Reply::Done`].
     Freeze { frozen: bool },
-    /// Extends the lease of a container. Answered by [`Reply::Done`].
+    /// Extends the container's lease. Reply: [`Reply::Done`].
     Lease {
-        /// The new end of the lease, in milliseconds since the machine's start, sleep included.
+        /// The new expiry, in milliseconds since boot, including suspend.
         until_boot_ms: u64,
     },
-    /// Passes the container's further output to the one or two descriptors sent along, for standard output
-    /// and standard error; with a terminal, all output goes to the first. Answered by [`Reply::Attached`],
-    /// and later by [`Reply::Exited`] or [`Reply::Lagging`].
+    /// Forwards the container's future output to the one or two descriptors passed with the request, for stdout and
+    /// stderr. With a terminal, all output goes to the first. Reply: [`Reply::Attached`], and later
+    /// [`Reply::Exited`] or [`Reply::Lagging`].
     Attach,
-    /// Closes the shim's end of the container's standard input, which ends once all other copies are closed.
-    /// Answered by [`Reply::Done`].
+    /// Closes the shim's end of the container's stdin, which reaches EOF once all other copies are closed.
+    /// Reply: [`Reply::Done`].
     CloseStdin,
-    /// Signals a process started by `Exec`. Answered by [`Reply::Done`].
+    /// Signals a process started by `Exec`. Reply: [`Reply::Done`].
     KillExec {
         /// As in [`Reply::Spawned`].
         pid: i32,
         signal: i32,
     },
-    /// Runs an exec process in the container, with the three descriptors sent along as its standard input,
-    /// output and error. Answered by [`Reply::Spawned`], and later by [`Reply::ExecExited`].
+    /// Runs an exec process in the container, with the three descriptors passed with the request as its stdin, stdout
+    /// and stderr. Reply: [`Reply::Spawned`], and later [`Reply::ExecExited`].
     Exec(Exec),
 }
 
 /// A command to run in a running container.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Exec {
-    /// The program and its arguments.
+    /// The executable and its arguments.
     pub args: Vec<String>,
-    /// Variables that are added to the container's own environment, or replace some of it.
+    /// Variables that extend or override the container's environment.
     pub env: Vec<String>,
-    /// None: the container's user.
+    /// Defaults to the container's user.
     pub user: Option<String>,
-    /// None: the container's working directory.
+    /// Defaults to the container's working directory.
     pub workdir: Option<String>,
-    /// The program is killed after this many milliseconds, together with its descendants.
+    /// The process and its descendants are killed after this many milliseconds.
     pub timeout_ms: Option<u64>,
-    /// The program's descendants are killed when it ends, and all of them when the client's connection
-    /// closes.
+    /// Kill the process's descendants when it exits, and kill both it and them when the client disconnects.
     #[serde(default)]
     pub contained: bool,
-    /// The program gets a terminal of this size for its standard streams. Our end comes with
+    /// If set, the process gets a terminal of this size for its standard streams. The master side is passed with
     /// [`Reply::Spawned`].
     #[serde(default)]
     pub tty: Option<WindowSize>,
@@ -280,7 +277,7 @@ pub struct WindowSize {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum Reply {
-    /// The present state.
+    /// The current state.
     State {
         /// The container, as started.
         running: Running,
@@ -297,10 +294,10 @@ pub enum Reply {
         code: i32,
         message: String,
     },
-    /// The container's output is passed on from now on. If it has a standard input or a terminal, our end
-    /// comes with this reply.
+    /// Output is now being forwarded. If the container has a stdin or a terminal, the shim's end of it is passed with
+    /// this reply.
     Attached,
-    /// Output is no longer passed on: the client read too slowly, and the container does not wait for it.
+    /// Output is no longer forwarded, because the client read too slowly.
     Lagging,
     /// The exec process is running.
     Spawned { pid: i32 },
@@ -308,7 +305,7 @@ pub enum Reply {
     ExecExited {
         /// As in [`Exit::code`].
         code: i32,
-        /// The program was killed because its timeout had passed.
+        /// Whether the process was killed because it timed out.
         timed_out: bool,
     },
 }

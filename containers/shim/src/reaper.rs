@@ -1,5 +1,5 @@
-//! The parent of a health check, inside the container. Process 1 of most images does not reap orphans, so every
-//! child of a check that is killed or left behind would stay as a zombie and count against the PID limit.
+//! The parent process of a health check, inside the container. PID 1 in most images does not reap orphans, so every
+//! killed or orphaned child of a check would remain a zombie and count against the PID limit.
 
 use std::mem;
 use std::ptr;
@@ -10,11 +10,11 @@ use crate::process::exit_code;
 /// How long killed processes get to exit. The shim kills what is left after that.
 pub const REAP_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Forks, and returns in the child, which becomes the program. If there can be no child, for example at the PID limit,
-/// the caller becomes the program itself.
+/// Forks, and returns in the child, which goes on to execute the command. If the fork fails, for example at the PID
+/// limit, returns in the caller instead.
 pub fn split() {
     crate::init::hide_arguments();
-    // SAFETY: calls on this process, which has one thread, only; the sets are valid for writing.
+    // SAFETY: the calls affect only this single-threaded process; the sets are valid for writing.
     unsafe {
         let (mut all, mut before): (libc::sigset_t, libc::sigset_t) = (mem::zeroed(), mem::zeroed());
         libc::sigfillset(&raw mut all);
@@ -31,8 +31,7 @@ pub fn split() {
     }
 }
 
-/// Waits for the program's exit or for SIGTERM, kills the program's process group, reaps it, and exits as the program
-/// did.
+/// Waits for the child to exit or for SIGTERM, kills and reaps its process group, and exits with the child's status.
 fn supervise(program: i32, signals: &libc::sigset_t) -> ! {
     let (mut code, mut deadline) = (None, None);
     // SAFETY: calls on this process and its children only; the status is valid for writing.
@@ -67,7 +66,7 @@ fn supervise(program: i32, signals: &libc::sigset_t) -> ! {
     }
 }
 
-/// Kills the adopted processes, which may have left the program's group. Nothing is allocated, because the
+/// Kills the adopted orphans, which may have left the child's process group. It must not allocate, because the
 /// container's seccomp filter applies.
 fn kill_children() {
     let mut list = [0_u8; 4096];
@@ -83,7 +82,7 @@ fn kill_children() {
     for pid in
         numbers.filter_map(|number| number.strip_suffix(' ')?.parse::<i32>().ok()).filter(|pid| *pid > 1)
     {
-        // SAFETY: a plain signal to a child that has not been reaped, so its number is still its own.
+        // SAFETY: signals a child that has not been reaped, so its PID cannot have been reused.
         unsafe { libc::kill(pid, libc::SIGKILL) };
     }
 }

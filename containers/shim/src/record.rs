@@ -21,9 +21,8 @@ pub fn preallocate(directory: &Path) -> io::Result<()> {
     fs::write(directory.join(TEMPORARY_FILE), [b' '; BYTES])
 }
 
-/// Writes the record atomically. The caller still has to sync the file to make it survive a power cut, which
-/// can take longer than a short-lived container ran. On file systems with a journal, syncing the file also
-/// makes its new name durable.
+/// Writes the record atomically. The caller must still sync the file for it to survive a power failure, which can
+/// take longer than a short-lived container ran. On journaling file systems, that sync also persists the rename.
 pub fn write(directory: &Path, exit: &Exit) -> io::Result<File> {
     let temporary = directory.join(TEMPORARY_FILE);
     let mut file = OpenOptions::new().create(true).write(true).truncate(false).open(&temporary)?;

@@ -1,8 +1,7 @@
-//! The container's view of files: its overlay root and everything mounted in it.
+//! Sets up the container's file system: its overlay rootfs and everything mounted in it.
 //!
-//! **Invariant:** sources are opened as detached mounts before the pivot; targets are resolved by descriptor
-//! beneath the new root after it. The two meet by descriptor only, so a symbolic link in the image cannot
-//! redirect a mount.
+//! **Invariant:** sources are opened as detached mounts before `pivot_root`; targets are resolved beneath the new
+//! root after it. Mounts are attached by descriptor only, so a symlink in the image cannot redirect one.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,11 +19,10 @@ use crate::sys::{
 };
 use crate::users::Users;
 
-/// Builds the root, moves this process into it, and detaches the old one.
+/// Builds the rootfs, pivots into it, and detaches the old root.
 pub fn build(bundle: &Bundle, users: Option<&Users>) -> Result<()> {
-    // Files get their final mode when they are made: a later change by name could follow a link to another
-    // file.
-    // SAFETY: a call on this process only, which sets its mask again before it executes a program.
+    // Files are created with their final mode, because a later `chmod` by path could follow a symlink.
+    // SAFETY: affects only this process, which resets its umask before `execve`.
     unsafe { libc::umask(0) };
     let mut propagating = propagating(bundle)?;
     mount_legacy(None, c"/", None, libc::MS_PRIVATE | libc::MS_REC, None, "make mounts private")?;
@@ -36,8 +34,8 @@ pub fn build(bundle: &Bundle, users: Option<&Users>) -> Result<()> {
     }
     let mount_point = bundle.directory.join(ROOT_DIR);
     overlay::mount(bundle, &mount_point)?;
-    // The kernel refuses new proc and sysfs mounts in a mount namespace that has no fully visible instance,
-    // so all file systems are made before the old root is detached.
+    // The kernel rejects new proc and sysfs mounts in a mount namespace that has no fully visible instance,
+    // so all file systems are created before the old root is detached.
     let mut mounts = Vec::new();
     for mount in &bundle.spec.mounts {
         let failed =
@@ -83,7 +81,7 @@ pub fn build(bundle: &Bundle, users: Option<&Users>) -> Result<()> {
     Ok(())
 }
 
-/// Mounts the root, without the mounts inside it, where only this process and its children see it.
+/// Mounts only the rootfs, without the mounts inside it, in a private mount namespace.
 pub fn build_for_external_runtime(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     // SAFETY: a call on this process only, which has one thread.
     check(unsafe { libc::unshare(libc::CLONE_NEWNS) }, "unshare mount namespace")?;
@@ -93,7 +91,7 @@ pub fn build_for_external_runtime(bundle: &Bundle, mount_point: &Path) -> Result
 
 fn pivot(mount_point: &Path) -> Result<()> {
     let name = c_path(mount_point)?;
-    // SAFETY: C strings that outlive the calls, on a process of one thread.
+    // SAFETY: C strings that outlive the calls, in a single-threaded process.
     unsafe {
         check(libc::chdir(name.as_ptr()), "enter the root")?;
         let dot = c".".as_ptr();
@@ -124,8 +122,7 @@ fn propagating(bundle: &Bundle) -> Result<BTreeMap<String, OwnedFd>> {
     Ok(found)
 }
 
-/// Makes the mount for an entry of the specification, not yet attached anywhere. `copied` is its source, if
-/// that is open already.
+/// Creates a detached mount for an entry of the specification. `copied` is its source, if that is already open.
 fn detached(
     mount: &Mount,
     bundle: &Bundle,
@@ -163,7 +160,7 @@ fn detached(
         "proc" | "sysfs" | "tmpfs" | "devpts" | "mqueue" => {
             let file_system = FileSystem::open(kind)?;
             for (key, value) in options {
-                // The terminals' group may not be mapped; a terminal then belongs to the user that opens it.
+                // The `tty` group may be unmapped; a terminal then belongs to the user that opens it.
                 if (kind, key) == ("devpts", "gid") && sys::in_user_namespace() {
                     continue;
                 }
@@ -242,8 +239,7 @@ fn cgroup_views(mount: &Mount, bundle: &Bundle) -> Result<Vec<(String, OwnedFd)>
 const DEVICES: [(&str, u32, u32); 6] =
     [("null", 1, 3), ("zero", 1, 5), ("full", 1, 7), ("random", 1, 8), ("urandom", 1, 9), ("tty", 5, 0)];
 
-/// Binds of the machine's own devices, for a container in a user namespace, where device nodes cannot be
-/// made.
+/// Bind mounts of the host's devices, for a container in a user namespace, where `mknod` is not permitted.
 fn host_devices() -> Result<Vec<(String, OwnedFd)>> {
     let bind = |(name, ..): &(&str, u32, u32)| {
         let path = format!("/dev/{name}");
@@ -277,8 +273,7 @@ fn populate_dev(dev: &OwnedFd) -> Result<()> {
     Ok(())
 }
 
-/// Makes a node for one of the machine's devices, with access for all users. The cgroup decides whether it
-/// may be opened.
+/// Creates a device node for a host device, accessible to all users. The cgroup controls whether it can be opened.
 fn make_device(root: &OwnedFd, device: &DeviceNode) -> Result<()> {
     let DeviceNode { path, kind, major, minor } = device;
     let failed = |error: &io::Error| Failure::io(format_args!("device {path}"), error);
@@ -297,7 +292,7 @@ fn make_device(root: &OwnedFd, device: &DeviceNode) -> Result<()> {
         let mut present: libc::stat = std::mem::zeroed();
         let flags = libc::AT_SYMLINK_NOFOLLOW;
         let known = libc::fstatat(parent.as_raw_fd(), name.as_ptr(), &raw mut present, flags) == 0;
-        // Some devices exist in every container already.
+        // The default devices already exist in every container.
         let same = known && present.st_rdev == number && present.st_mode & libc::S_IFMT == format;
         if same { Ok(()) } else { Err(failed(&error)) }
     }
@@ -316,7 +311,7 @@ pub fn place_console(terminal: &OwnedFd) -> Result<()> {
     attach(&root, &sys::open_tree(terminal.as_raw_fd(), "", false)?, "/dev/console")
 }
 
-/// Covers a file with the null device and a directory with an empty one.
+/// Masks a file with `/dev/null`, or a directory with an empty one.
 fn mask(root: &OwnedFd, target: &OwnedFd) -> Result<()> {
     if is_directory(target)? {
         let empty = FileSystem::open("tmpfs")?;
@@ -348,10 +343,10 @@ fn status(mount_point: &OwnedFd) -> Result<libc::stat> {
     }
 }
 
-/// Settings that every container gets if the kernel knows them.
+/// The sysctls that every container gets, if the kernel supports them.
 pub const DEFAULT_SYSCTLS: [&str; 2] = ["net.ipv4.ip_unprivileged_port_start", "net.ipv4.ping_group_range"];
 
-/// Writes the settings of the container's own namespaces, through its new proc.
+/// Sets the container's namespaced sysctls through its new `/proc`.
 fn set_sysctls(bundle: &Bundle, root: &OwnedFd) -> Result<()> {
     const PROC_MAGIC: i64 = 0x9fa0;
     for (name, value) in &bundle.spec.linux.sysctl {
@@ -365,7 +360,7 @@ fn set_sysctls(bundle: &Bundle, root: &OwnedFd) -> Result<()> {
         let resolve = RESOLVE_IN_ROOT | RESOLVE_NO_SYMLINKS;
         let file = match sys::open_beneath(root.as_fd(), &path, libc::O_WRONLY, resolve) {
             Ok(file) => file,
-            // A default setting that this kernel lacks is skipped.
+            // Skip a default sysctl that this kernel does not have.
             Err(error) if error.kind() == io::ErrorKind::NotFound && DEFAULT_SYSCTLS.contains(&&**name) => {
                 continue;
             }
@@ -384,7 +379,7 @@ fn set_sysctls(bundle: &Bundle, root: &OwnedFd) -> Result<()> {
             let written = libc::write(file.as_raw_fd(), value.as_ptr().cast(), value.len());
             let refused = io::Error::last_os_error().raw_os_error() == Some(libc::EINVAL);
             if written < 0 && refused && sys::in_user_namespace() {
-                // The value names groups that are not mapped.
+                // The value refers to unmapped group IDs.
                 continue;
             }
             check(written as i64, format_args!("set {name}={value}"))?;

@@ -1,5 +1,5 @@
-//! A container that another OCI runtime creates. The shim prepares its root and its cgroup, has the runtime
-//! create and start it, and from then on treats it like its own containers.
+//! Runs a container with an external OCI runtime. The shim prepares the rootfs and the cgroup, has the runtime
+//! create and start the container, and then supervises it like any other.
 
 use std::ffi::CString;
 use std::fs;
@@ -25,7 +25,7 @@ use crate::sys::{self, Child, Failure, Result, Side, c_path, c_string, check};
 
 /// How long a runtime may take for one command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(25);
-/// The specification, the runtime's log and the number of the container's first process, in [`RUNTIME_DIR`].
+/// The runtime's log file and PID file, in [`RUNTIME_DIR`].
 const LOG_FILE: &str = "log.json";
 const PID_FILE: &str = "pid";
 const CONSOLE_SOCKET: &str = "console";
@@ -49,7 +49,7 @@ impl<'a> Runtime<'a> {
         Some(Self { bundle, path, home: run_directory.join(RUNTIME_DIR) })
     }
 
-    /// Starts the container, and returns when its program is about to be executed.
+    /// Starts the container, and returns when its command is about to be executed.
     pub fn start(&self, stdio: [RawFd; 3]) -> Result<Started> {
         let started = self.create_and_start(stdio);
         if started.is_err() {
@@ -58,7 +58,7 @@ impl<'a> Runtime<'a> {
         started
     }
 
-    /// Removes all that the runtime has left of a container that has ended or failed to start.
+    /// Cleans up the runtime's state for a container that has exited or failed to start.
     pub fn remove(&self) {
         let cgroup = self.bundle.launch.cgroup.as_ref();
         cgroup.map(Cgroup::kill);
@@ -99,14 +99,14 @@ impl<'a> Runtime<'a> {
         match go() {
             Ok((terminal, guard)) => Ok(Started { child, terminal, guard: Some(guard) }),
             Err(failure) => {
-                // Some runtimes take a zombie for a living process, and wait for it.
+                // Some runtimes mistake a zombie for a running process, and wait for it.
                 process::kill_and_reap(&child);
                 Err(failure)
             }
         }
     }
 
-    /// Opens the socket to which the runtime sends its end of the terminal.
+    /// Opens the console socket, over which the runtime sends the terminal's master side.
     fn listen(&self) -> Result<UnixListener> {
         let home = sys::open(&self.home, libc::O_PATH | libc::O_DIRECTORY)?;
         // The path may be longer than a socket address allows.
@@ -198,7 +198,7 @@ impl<'a> Runtime<'a> {
         }
     }
 
-    /// The container's first process, which is now a child of the shim.
+    /// The container's main process, which is now a child of the shim.
     fn first_process(&self) -> Result<Child> {
         let path = self.home.join(PID_FILE);
         let text = fs::read_to_string(&path)
@@ -210,7 +210,7 @@ impl<'a> Runtime<'a> {
         unsafe {
             let pidfd = check(libc::syscall(libc::SYS_pidfd_open, pid, 0), "open the container's process")?;
             let pidfd = <OwnedFd as std::os::fd::FromRawFd>::from_raw_fd(pidfd as RawFd);
-            // The number of a child cannot be reused before the child is reaped.
+            // A child's PID cannot be reused until it is reaped.
             let ours = libc::waitpid(pid, ptr::null_mut(), libc::WNOHANG | libc::__WALL);
             match ours {
                 0 => Ok(Child { pid, pidfd }),

@@ -27,11 +27,11 @@ use crate::users::Users;
 /// How long the shim reads output after the container has exited. A process outside the container may keep the
 /// pipes open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a container with [`awaits_listener`](rswarm_shim::protocol::Launch::awaits_listener) waits for
-/// it.
+/// How long a container with [`awaits_listener`](rswarm_shim::protocol::Launch::awaits_listener) waits for a client
+/// to attach.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 const CLIENTS_MAX: usize = 64;
-/// Connections reserved for the daemon, which waits, signals and renews leases; other clients may stay long.
+/// Connections reserved for the daemon's wait, signal and lease requests, since other clients can be long-lived.
 const CLIENTS_RESERVED: usize = 16;
 
 /// Our ends of the container's standard streams.
@@ -45,9 +45,9 @@ pub struct Streams {
 
 pub struct Shim<'a> {
     bundle: &'a Bundle,
-    /// The runtime that has created the container, if not the shim.
+    /// The external runtime that created the container, if any.
     runtime: Option<&'a Runtime<'a>>,
-    /// The container's own user ids, if it has them.
+    /// The container's user namespace, if it has one.
     users: Option<&'a Users>,
     child: Child,
     running: Running,
@@ -56,7 +56,7 @@ pub struct Shim<'a> {
     /// Our end of the container's standard input, or of its terminal.
     input: Option<OwnedFd>,
     attachments: Vec<Attachment>,
-    /// Until then no output is read, because a first client is expected to attach.
+    /// The deadline for the first client to attach. No output is read while waiting for it.
     awaited: Option<Instant>,
     /// The wait status, and the time until which output is still read.
     ended: Option<(i32, Instant)>,
@@ -64,14 +64,14 @@ pub struct Shim<'a> {
     cgroup_queue: CgroupQueue,
     execs: Execs,
     null: File,
-    /// The end of the container's lease, by [`boot_ms`].
+    /// The expiry of the container's lease, in [`boot_ms`] time.
     lease: Option<u64>,
     lease_over: bool,
     /// Whether the container has been sent its stop signal.
     stopping: bool,
     /// Whether the shim has received SIGTERM, which init systems send to all processes at shutdown.
     terminated: bool,
-    /// The end of the grace period that began then.
+    /// The end of the grace period that started with that SIGTERM.
     kill_at: Option<Instant>,
 }
 
@@ -174,7 +174,7 @@ impl<'a> Shim<'a> {
         }
     }
 
-    /// Whether the container's output is not read for now, because a client is expected or has yet to read.
+    /// Whether reading the container's output is paused, waiting for a client to attach or to catch up.
     fn is_output_paused(&self) -> bool {
         self.awaited.is_some_and(|until| Instant::now() < until)
             || self.attachments.iter().any(|attachment| attachment.full().next().is_some())
@@ -211,7 +211,7 @@ impl<'a> Shim<'a> {
                     log.push(*stream, &buffer[..count]);
                     true
                 }
-                // Reading from a terminal fails once all programs have closed it.
+                // Reading from a terminal fails once all processes have closed it.
                 Err(_) => matches!(
                     io::Error::last_os_error().kind(),
                     io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock
@@ -252,8 +252,8 @@ impl<'a> Shim<'a> {
         }
     }
 
-    /// Stops the container with its stop signal and grace period. The signal is not repeated, because many programs
-    /// skip their cleanup on a second one.
+    /// Stops the container with its stop signal and grace period. The signal is sent only once, because many
+    /// applications skip their cleanup on a second one.
     fn terminate(&mut self) {
         if self.terminated || self.ended.is_some() {
             return;
@@ -280,8 +280,8 @@ impl<'a> Shim<'a> {
         }
     }
 
-    /// Kills the container when its lease has run out: its node cannot reach the managers, or the daemon is
-    /// dead.
+    /// Kills the container when its lease expires, which means that the node cannot reach the managers or the daemon
+    /// is dead.
     fn enforce_lease(&mut self) {
         if self.ended.is_none() && !self.lease_over && self.lease.is_some_and(|until| until <= boot_ms()) {
             self.lease_over = true;
@@ -327,7 +327,7 @@ impl<'a> Shim<'a> {
         for fd in waiting {
             self.respond(fd, &Reply::Exited(exit.clone()));
         }
-        // Waiting clients are answered before the sync, which may be slow.
+        // Reply to waiting clients before the sync, which may be slow.
         let _ = written.map(|file| file.sync_all());
     }
 
@@ -380,11 +380,11 @@ impl<'a> Shim<'a> {
             }
             Request::State => Reply::State { running: self.running.clone() },
             Request::Kill { signal } => {
-                // No first client is expected after a signal.
+                // After a signal, stop waiting for the first client to attach.
                 self.awaited = None;
                 self.stopping |= signal == self.bundle.launch.stop.signal;
                 outcome(match self.signal(signal) {
-                    // The process has ended meanwhile, as requested.
+                    // The process has already exited, which is not an error.
                     Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(()),
                     other => other,
                 })
@@ -446,8 +446,7 @@ impl<'a> Shim<'a> {
         })
     }
 
-    /// Signals the first process, and thaws the container if it is frozen, since the signal would have no
-    /// effect otherwise.
+    /// Signals the main process, and thaws the container if it is frozen, so that the signal takes effect.
     fn signal(&self, signal: i32) -> io::Result<()> {
         let sent = sys::pidfd_signal(&self.child.pidfd, signal);
         match self.bundle.launch.cgroup.as_ref().filter(|cgroup| cgroup.is_frozen()) {
@@ -482,8 +481,7 @@ impl<'a> Shim<'a> {
         };
         let mut line = serde_json::to_vec(reply).unwrap_or_default();
         line.push(b'\n');
-        // The socket's buffer holds many replies. A client that has filled it does not read, and is
-        // disconnected.
+        // The socket buffer holds many replies. If it is full, the client is not reading, and is disconnected.
         let sent = client.stream.set_nonblocking(true).and_then(|()| match descriptor {
             Some(descriptor) => sys::send_with_fds(fd, &line, &[descriptor.as_raw_fd()]),
             None => client.stream.write_all(&line),
@@ -526,7 +524,7 @@ fn outcome_of(result: io::Result<()>) -> Reply {
     }
 }
 
-/// Writes the exit record, which the caller has yet to sync. None, with a message, if that fails.
+/// Writes the exit record, which the caller must sync. On failure, logs the error and returns `None`.
 pub fn write_record(directory: &Path, exit: &Exit) -> Option<File> {
     let written = record::write(directory, exit);
     written

@@ -15,7 +15,7 @@ pub use rswarm_shim::in_user_namespace;
 /// The reason why a container did not start, with the code for its exit record.
 #[derive(Debug)]
 pub struct Failure {
-    /// 125: set-up failed; 126: the program cannot be executed; 127: it does not exist.
+    /// 125: setup failed; 126: the command cannot be executed; 127: the command was not found.
     pub code: i32,
     pub message: String,
 }
@@ -25,7 +25,7 @@ impl Failure {
         Self { code: 125, message: message.into() }
     }
 
-    /// The failure of the system call just made.
+    /// Creates a failure from the `errno` of the last system call.
     pub fn errno(what: impl fmt::Display) -> Self {
         Self::io(what, &io::Error::last_os_error())
     }
@@ -131,8 +131,7 @@ pub struct Child {
     pub pidfd: OwnedFd,
 }
 
-/// Copies this process, as fork does, with `flags` and, if given, inside the cgroup whose directory is
-/// `cgroup`.
+/// Forks this process using `clone3` with `flags`. If `cgroup` is given, the child starts in that cgroup.
 ///
 /// Sound only in a single-threaded process, which the shim is: the child may then keep using the allocator.
 pub fn clone(flags: c_int, cgroup: Option<BorrowedFd<'_>>) -> Result<Side> {
@@ -140,8 +139,7 @@ pub fn clone(flags: c_int, cgroup: Option<BorrowedFd<'_>>) -> Result<Side> {
     let mut args = CloneArgs {
         flags: (flags | libc::CLONE_PIDFD) as u64,
         pidfd: &raw mut pidfd as u64,
-        // CLONE_PARENT children send their new parent the signal that was chosen when this process was made;
-        // no other may be given.
+        // With `CLONE_PARENT`, the child inherits this process's exit signal, and no other may be specified.
         exit_signal: if flags & libc::CLONE_PARENT == 0 { libc::SIGCHLD as u64 } else { 0 },
         ..CloneArgs::default()
     };
@@ -237,8 +235,7 @@ pub fn make_slave(mount: &OwnedFd) -> Result<()> {
     change_mount(mount, [0, 0, libc::MS_SLAVE, 0], true, "set rslave propagation")
 }
 
-/// Maps the ids of a detached mount as a user namespace does; with `recursive` also those of all mounts
-/// beneath it.
+/// Applies a user namespace's ID mapping to a detached mount, and with `recursive` to all mounts beneath it.
 pub fn map_ids(mount: &OwnedFd, namespace: &OwnedFd, recursive: bool) -> Result<()> {
     const IDMAP: u64 = 0x10_0000;
     change_mount(mount, [IDMAP, 0, 0, namespace.as_raw_fd() as u64], recursive, "map ids")
@@ -303,7 +300,7 @@ impl FileSystem {
         if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
     }
 
-    /// Makes the file system and a detached mount of it.
+    /// Creates the file system, and returns a detached mount of it.
     pub fn mount(self, attributes: u64) -> Result<OwnedFd> {
         const CREATE: u32 = 6;
         let nothing = ptr::null::<libc::c_char>();
@@ -379,15 +376,14 @@ pub fn receive_with_fds(socket: RawFd, buffer: &mut [u8]) -> io::Result<(usize, 
     }
 }
 
-/// For a copy of this process that needs only a few files: closes all others, and ends the copy with its
-/// parent.
+/// For forked children: closes all descriptors except `files`, and has the child killed when its parent exits.
 pub fn keep_only(files: &[RawFd]) {
     // SAFETY: a call on this process only.
     unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) };
     close_all_but(files);
 }
 
-/// For a copy of this process that needs only a few files: closes all others.
+/// For forked children: closes all descriptors except `files`.
 pub fn close_all_but(files: &[RawFd]) {
     // SAFETY: calls on this process only, which uses no other descriptors from here on. The given files keep
     // their numbers, which lie between the closed ranges.

@@ -1,4 +1,4 @@
-//! A terminal of the container's own, made in its mount namespace.
+//! Allocates a pseudoterminal in the container's mount namespace.
 
 use std::fs::File;
 use std::mem;
@@ -9,8 +9,8 @@ use rswarm_shim::protocol::WindowSize;
 
 use crate::sys::{self, Failure, RESOLVE_IN_ROOT, RESOLVE_NO_SYMLINKS, Result, check};
 
-/// Opens a terminal and makes it the controlling one of this session, which must have none. Our end comes
-/// first.
+/// Opens a pseudoterminal and makes it the controlling terminal of this session, which must not have one yet.
+/// Returns the master and the slave.
 pub fn open(size: WindowSize) -> Result<(OwnedFd, OwnedFd)> {
     const PATH: &str = "/dev/pts/ptmx";
     const DEVPTS_MAGIC: i64 = 0x1cd1;

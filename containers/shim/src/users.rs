@@ -1,8 +1,8 @@
 //! A container's user namespace, which maps its IDs to a range of host IDs. Files on disk keep the container's IDs;
 //! an ID-mapped mount translates them.
 //!
-//! The container's other namespaces and its mounts belong to the machine's user namespace, so that the
-//! capabilities of the container's root have no effect on them. Processes enter the user namespace last.
+//! The container's other namespaces and its mounts are owned by the host's user namespace, so the capabilities of
+//! the container's root user do not apply to them. Processes enter the user namespace last.
 
 use std::fs;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -12,7 +12,7 @@ use crate::bundle::{IdMapping, Linux};
 use crate::process::kill_and_reap;
 use crate::sys::{self, Failure, Result, Side, check};
 
-/// A user namespace and its range of the machine's ids.
+/// A user namespace and its range of host IDs.
 pub struct Users {
     namespace: OwnedFd,
     first: u32,
@@ -20,7 +20,7 @@ pub struct Users {
 }
 
 impl Users {
-    /// Makes the namespace if the specification asks for one.
+    /// Creates the user namespace if the specification requests one.
     pub fn of(linux: &Linux) -> Result<Option<Self>> {
         if !linux.namespaces.iter().any(|namespace| namespace.kind == "user") {
             return Ok(None);
@@ -99,7 +99,7 @@ impl Users {
         }
     }
 
-    /// Gives the files of a detached mount to the container's users, by the ids on the disk.
+    /// ID-maps a detached mount, so that the IDs on disk appear as the same IDs in the container.
     pub fn map(&self, mount: &OwnedFd, recursive: bool) -> Result<()> {
         sys::map_ids(mount, &self.namespace, recursive)
     }
@@ -121,7 +121,7 @@ impl Users {
 
     /// Moves this process into the user namespace. It has all capabilities there and none outside.
     pub fn enter(&self) -> Result<()> {
-        // SAFETY: an open descriptor and a flag, on a process of one thread.
+        // SAFETY: an open descriptor and a flag, in a single-threaded process.
         let entered = unsafe { libc::setns(self.namespace.as_raw_fd(), libc::CLONE_NEWUSER) };
         check(entered, "enter the user namespace").map(drop)
     }

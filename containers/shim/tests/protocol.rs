@@ -1,4 +1,4 @@
-//! Replays the inputs that the fuzzer has kept for the protocol between the daemon and its shims.
+//! Replays the fuzz corpus for the protocol between the daemon and its shims.
 
 mod hostile;
 

@@ -1,5 +1,5 @@
-//! The files of the Container Device Interface (CDI). Each defines a kind of devices, the devices, and the
-//! changes that a container needs to use them, for all devices and for each.
+//! Container Device Interface (CDI) spec files. Each defines a device kind, its devices, and the container edits
+//! needed to use them, both shared and per device.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::executor::Hook;
 
-/// A CDI file. Its version is not checked: an unknown field is refused only when a device needs it.
+/// A CDI file. Its version is not checked: an unknown field is rejected only when a requested device needs it.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct File {
@@ -30,7 +30,7 @@ pub enum Format {
 
 impl File {
     /// # Errors
-    /// If the text is not in this format, or is no valid CDI file.
+    /// If the text cannot be parsed in this format, or is not a valid CDI file.
     pub fn read(text: &[u8], form: Format) -> Result<Self> {
         match form {
             Format::Json => Ok(serde_json::from_slice(text)?),

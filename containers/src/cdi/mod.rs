@@ -46,7 +46,7 @@ struct Definition {
 }
 
 impl Devices {
-    /// Reads all CDI files, and waits for as long as their file systems take.
+    /// Reads all CDI files, without a timeout.
     pub async fn load(directories: &[PathBuf]) -> std::io::Result<Self> {
         let directories = directories.to_vec();
         host_path::run("CDI", move || Self::read(&directories)).await
@@ -56,7 +56,7 @@ impl Devices {
     pub async fn latest(directories: &[PathBuf]) -> Self {
         static PREVIOUS: Mutex<Option<Devices>> = Mutex::new(None);
         let previous = || PREVIOUS.lock().unwrap_or_else(PoisonError::into_inner);
-        // A node must be quick to open a session with a new leader.
+        // This must not delay the node's session with a new leader.
         let timeout = host_path::STALL_TIMEOUT / if previous().is_some() { 4 } else { 1 };
         if let Ok(Ok(devices)) = tokio::time::timeout(timeout, Self::load(directories)).await {
             return previous().insert(devices).clone();

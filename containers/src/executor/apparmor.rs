@@ -75,7 +75,7 @@ fn load(text: &str) -> Result<(), String> {
         let mut command = Command::new(parser);
         command.args(["--replace", "--skip-cache"]).stdin(Stdio::piped());
         let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
-        // The text fits into the pipe. A parser that exits early explains why.
+        // The profile fits in the pipe buffer. If the parser exits early, its output has the error.
         let _ = child.stdin.take().map(|mut input| input.write_all(text.as_bytes()));
         child.wait_with_output()
     };

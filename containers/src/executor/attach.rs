@@ -26,8 +26,8 @@ pub enum AttachEnd {
 }
 
 impl Executor {
-    /// Passes a running container's further output to `sinks`, pipes for its standard output and its standard
-    /// error. A container with a terminal writes to the first only.
+    /// Forwards a running container's future output to `sinks`, which are pipes for stdout and stderr. A container
+    /// with a terminal writes only to the first.
     pub async fn attach(&self, id: &str, sinks: Vec<OwnedFd>) -> Result<Attached> {
         let entry = self.running(id)?;
         let failed = |error: io::Error| Error::Shim { id: id.into(), message: error.to_string() };

@@ -223,13 +223,13 @@ fn spec(request: &ContainerRequest, home: &Path, meta: &Meta, memory_files: &Mem
         sysctls.insert("kernel.domainname".into(), json!(request.profile.domainname));
     }
     sysctls.extend(request.profile.sysctls.iter().map(|(name, value)| (name.clone(), json!(value))));
-    // Devices cannot be made in a user namespace; they are bind-mounted there.
+    // Device nodes cannot be created in a user namespace, so they are bind-mounted there.
     let bound = in_user_namespace();
     let all = if privileged && !bound { host_devices(request) } else { Vec::new() };
     let devices: Vec<Value> =
         request.profile.devices.iter().chain(&all).filter(|_| !bound).filter_map(device_node).collect();
     let (uid, gid) = numeric(&request.user);
-    // Only another runtime needs the filter's names; the shim gets it compiled.
+    // Only an external runtime needs the seccomp policy in the spec; the shim gets the compiled filter.
     let policy = meta.runtime.is_some().then(|| seccomp::policy(&request.profile.seccomp).ok().flatten());
     json!({
         "ociVersion": "1.0.2",
@@ -343,8 +343,8 @@ fn numeric(user: &str) -> (u32, u32) {
     (uid.parse().unwrap_or(0), gid.parse().unwrap_or(0))
 }
 
-/// The canonical name of a capability, which may be written with or without `CAP_` and in either case; `ALL`
-/// stands for all. None: there is no such capability.
+/// The canonical name of a capability. Matching is case-insensitive, `CAP_` is optional, and `ALL` is accepted.
+/// Returns `None` for an unknown capability.
 pub(super) fn capability(name: &str) -> Option<&'static str> {
     let upper = name.to_ascii_uppercase();
     let bare = upper.strip_prefix("CAP_").unwrap_or(&upper);
@@ -361,7 +361,7 @@ fn capabilities(request: &ContainerRequest, cgroup: Option<&Cgroup>) -> BTreeSet
     let mut set: BTreeSet<&str> =
         base.iter().copied().filter(|name| guarded || *name != MAKE_DEVICES || added.contains(ALL)).collect();
     if added.contains(ALL) {
-        // As in Docker, that is all that the daemon can pass on; it may run in a container itself.
+        // As in Docker, grant only the capabilities that the daemon holds; it may run in a container itself.
         let number = |name: &str| ALL_CAPABILITIES.iter().position(|known| *known == name);
         let is_held =
             |number: usize| capability_is_in_bounding_set(CapabilitySet::from_bits_retain(1 << number));

@@ -34,7 +34,7 @@ async fn over(socket: OwnedFd, to: SocketAddr) -> io::Result<TcpStream> {
 fn sockets_inside(running: &Running) -> io::Result<(OwnedFd, Option<OwnedFd>)> {
     let namespace = fs::File::open(format!("/proc/{}/ns/net", running.pid))?;
     if start_ticks(running.pid) != Some(running.start_ticks) {
-        // The container's pid belongs to another process now.
+        // The container's PID has been reused by another process.
         return Err(io::Error::new(io::ErrorKind::NotFound, "the container has exited"));
     }
     let visit = thread::Builder::new().name("netns".into()).spawn(move || {

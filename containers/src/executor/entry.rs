@@ -35,7 +35,7 @@ pub(super) struct Entry {
     pub(super) run_directory: PathBuf,
     pub(super) meta: Meta,
     pub(super) state: watch::Sender<State>,
-    /// Held during the start and the removal, which exclude each other.
+    /// Serializes starting and removing the container.
     pub(super) operation: tokio::sync::Mutex<()>,
     /// Held while the container's limits are changed.
     pub(super) update_lock: Arc<tokio::sync::Mutex<()>>,
@@ -57,7 +57,7 @@ pub(super) struct Meta {
     /// The host ID range of the container's user namespace, if it has one.
     #[serde(default)]
     pub(super) users: Option<Ids>,
-    /// The OCI runtime that creates the container, if not its shim.
+    /// The external OCI runtime that creates the container, if any.
     #[serde(default)]
     pub(super) runtime: Option<PathBuf>,
 }

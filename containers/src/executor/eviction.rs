@@ -18,7 +18,7 @@ impl Executor {
         written.map(drop).map_err(io_error(format!("cannot mark container {id} as evicted")))
     }
 
-    /// Whether a container has that mark.
+    /// Whether a container is marked as evicted.
     pub fn is_evicted(&self, id: &str) -> bool {
         self.entry(id).is_ok_and(|entry| entry.evicted.load(Ordering::Relaxed))
     }

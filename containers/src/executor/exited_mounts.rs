@@ -1,4 +1,4 @@
-//! Restores the mounts of an exited container, above all its volumes, so that its files can be read.
+//! Recreates the mounts of an exited container, mainly its volumes, so that its files can be read.
 
 use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, unshare};
@@ -50,7 +50,7 @@ pub(super) fn complete(directory: &Path) -> io::Result<OwnedFd> {
     if bound.is_empty() {
         return Ok(root);
     }
-    // Mounts can only be combined in a mount namespace. This one belongs to a thread, and ends with it.
+    // Mounts can only be stacked in a mount namespace. This one belongs to a thread, and is destroyed when it exits.
     std::thread::scope(|scope| {
         let thread =
             std::thread::Builder::new().spawn_scoped(scope, || assemble(&root, directory, &bound))?;

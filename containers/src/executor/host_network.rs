@@ -8,7 +8,7 @@ use std::path::Path;
 
 use rswarm_control::model::DnsConfig;
 
-/// The text of a file in the node's `/etc`. The C library's defaults hold where there is none.
+/// Reads a file in the host's `/etc`. If it is missing, the C library's defaults apply.
 pub(super) fn read_host_file(name: &str) -> String {
     let bytes = fs::read(Path::new("/etc").join(name)).unwrap_or_default();
     String::from_utf8_lossy(&bytes).into_owned()
@@ -24,7 +24,7 @@ pub(super) fn hosts(own: &[(String, IpAddr)], node: &str) -> String {
     text
 }
 
-/// The node's `resolv.conf` without the settings that the container has of its own.
+/// The host's `resolv.conf` without the settings that the container overrides.
 pub(super) fn resolv_conf(own: &DnsConfig, node: &str) -> String {
     let is_replaced = |line: &str| match line.split_whitespace().next() {
         Some("nameserver") => !own.servers.is_empty(),

@@ -37,7 +37,7 @@ impl Leftovers {
         &self.directory
     }
 
-    /// Makes the directory, and deletes what an earlier daemon has left in it.
+    /// Creates the directory, and deletes anything that a previous daemon left in it.
     pub(super) async fn open(&self) -> io::Result<()> {
         fs::create_dir_all(&self.directory)?;
         for left in fs::read_dir(&self.directory)? {
@@ -69,7 +69,7 @@ impl Leftovers {
 }
 
 impl DeletionPath {
-    /// Moves a directory to this path. A missing directory is no error.
+    /// Moves a directory to this path. Succeeds if the directory does not exist.
     pub(super) fn take(&self, directory: &Path) -> io::Result<()> {
         match fs::rename(directory, &self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

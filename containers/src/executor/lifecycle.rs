@@ -34,7 +34,7 @@ pub(super) fn usable_cgroups(
     Ok((layout, shims.lacks()))
 }
 
-/// Removes the parent cgroups of containers. One in use stays, which is no error.
+/// Removes the containers' parent cgroups, skipping those in use.
 pub(super) fn remove_idle_cgroups(layout: Option<&Layout>, config: &Config) {
     for path in [shims_path(config), config.cgroup_parent.clone()] {
         let Some(layout) = layout.cloned() else { return };
@@ -63,7 +63,7 @@ impl Executor {
             Some(path) => {
                 let found = Runtime::find(path, layout.as_ref()).await;
                 Some(found.map_err(|error| {
-                    // Containers of an earlier daemon keep theirs.
+                    // Keep the cgroups if containers from a previous daemon still exist.
                     let kept = fs::read_dir(containers(&config.root_dir));
                     if kept.is_ok_and(|mut kept| kept.next().is_none()) {
                         remove_idle_cgroups(layout.as_ref(), &config);
@@ -182,7 +182,7 @@ impl Executor {
         let (gone, trash) = (entry.clone(), self.inner.leftovers.reserve_path().await);
         let (sender, erased) = tokio::sync::oneshot::channel();
         tokio::task::spawn_blocking(move || {
-            // The receiver is gone only when the whole async runtime ends.
+            // The receiver is dropped only when the async runtime shuts down.
             let _ = sender.send(gone.erase(&trash));
             trash.clear();
         });
@@ -272,8 +272,7 @@ impl Executor {
                 remove_directory(&path).map_err(what())?;
                 continue;
             };
-            // If this disk is a copy and the original machine runs beside it, the cgroup belongs to that
-            // machine.
+            // If this disk is a clone and the original node runs on the same host, the cgroup belongs to that node.
             let config = &self.inner.config;
             if !config.run_dir.join(id).exists() {
                 meta.cgroup =
@@ -289,7 +288,7 @@ impl Executor {
         kept.map_err(io_error("cannot remove the secrets and configs of former containers"))
     }
 
-    /// Finds out what has happened to a container while no daemon watched it.
+    /// Recovers the state of a container after a period without a daemon.
     pub(super) async fn recover_state(&self, entry: &Arc<Entry>) {
         if let Some(exit) = entry.exit_record() {
             entry.state.send_replace(State::Exited(exit));

@@ -15,11 +15,11 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::fs::inotify;
 use tokio::sync::mpsc;
 
-/// The longest line, in bytes. Longer ones than a shim writes are damaged, and are cut.
+/// The maximum line length, in bytes. A shim never writes longer lines, so they are corrupt and are truncated.
 const LINE_MAX: u64 = 64 * 1024;
-/// Entries read in advance.
+/// The maximum number of entries to read ahead.
 const READ_AHEAD_MAX: usize = 256;
-/// How soon a thread that follows a log notices that its reader has gone, in seconds.
+/// How often a thread that follows a log checks whether its reader was dropped, in seconds.
 const IDLE_MAX_S: i64 = 1;
 
 /// The stream to which a container wrote.
@@ -239,9 +239,8 @@ struct Open {
     source_file: Origin,
 }
 
-/// Identifies the file to which the shim wrote: an uncompressed one itself, or the original of a compressed
-/// one, by inode and modification time. The inode alone may belong to a newer file once the original is
-/// deleted.
+/// Identifies a log file across compression, by the inode and mtime of the uncompressed original. The inode alone is
+/// not enough, because it can be reused once the original is deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Origin {
     inode: u64,

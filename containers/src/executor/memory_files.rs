@@ -27,17 +27,17 @@ use std::path::{Path, PathBuf};
 
 /// The prefix of the containers' directories. A directory named after the bare container ID is used for volume mounts.
 const PREFIX: &str = "of-";
-/// The name of a container's socket, beside its files, whose names are numbers.
+/// The name of a container's socket, in the same directory as its numbered files.
 const SOCKET: &str = "api";
 
-/// A file in a container whose bytes are only in this machine's memory. The container cannot write to it.
+/// A read-only file in a container, stored only in the host's memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemoryFile {
-    /// An absolute path in the container; made if missing.
+    /// An absolute path in the container; created if missing.
     pub target: String,
-    /// The owner, by the container's ids.
+    /// The owner's UID in the container.
     pub uid: u32,
-    /// The group, by the container's ids.
+    /// The GID in the container.
     pub gid: u32,
     /// The permission bits.
     pub mode: u32,
@@ -117,7 +117,7 @@ impl MemoryFiles {
                 continue;
             }
             let new = new_name(container, number);
-            // An earlier daemon may not have completed its change.
+            // A previous daemon may have been interrupted during an update.
             self.set_aside(&new)?;
             self.put(&new, file, ids)?;
             changed.push(number);
@@ -142,7 +142,7 @@ impl MemoryFiles {
         }
     }
 
-    /// Records that a change is complete. One that a daemon has not completed is repeated by the next.
+    /// Marks an update as complete. An interrupted update is repeated by the next daemon.
     fn accept(&self, container: &str, changed: &[usize]) -> io::Result<()> {
         let mut changed = changed.iter();
         changed.try_for_each(|number| {
@@ -156,7 +156,7 @@ impl MemoryFiles {
         }
     }
 
-    /// Removes the files of all containers but these.
+    /// Removes the files of all containers for which `is_needed` returns false.
     pub(super) fn keep(&self, is_needed: impl Fn(&str) -> bool) -> io::Result<()> {
         for name in self.0.names()? {
             if !name.strip_prefix(PREFIX).is_some_and(&is_needed) {
@@ -185,7 +185,7 @@ impl Executor {
     pub async fn change_files(&self, id: &str, all: Vec<MemoryFile>) -> Result<()> {
         let (executor, entry) = (self.clone(), self.entry(id)?);
         run_to_completion(async move {
-            // Neither a start nor a removal happens meanwhile.
+            // Excludes a concurrent start or removal.
             let _operation = entry.operation.lock().await;
             let running = match entry.state() {
                 State::Created => None,
@@ -251,10 +251,10 @@ impl Executor {
 fn mount_into_container(running: &Running, memory: &Path, mounts: &[(PathBuf, &str)]) -> io::Result<bool> {
     let container = File::open(format!("/proc/{}/ns/mnt", running.pid))?;
     if start_ticks(running.pid) != Some(running.start_ticks) {
-        // The container's pid belongs to another process now.
+        // The container's PID has been reused by another process.
         return Err(io::Error::new(io::ErrorKind::NotFound, "the container has exited"));
     }
-    // The thread ends in the container's mount namespace.
+    // Use a dedicated thread, because it never leaves the container's mount namespace.
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("mounts".into());
         let thread = thread.spawn_scoped(scope, || exchange(&container, memory, mounts))?;
@@ -282,12 +282,12 @@ fn exchange(container: &File, memory: &Path, mounts: &[(PathBuf, &str)]) -> io::
     trees.iter().try_fold(false, |covers, (tree, target)| Ok(replace(&root, tree, target)? || covers))
 }
 
-/// Replaces the mount at `target`, or covers it and returns true. The thread's working directory has the names of its
-/// descriptors.
+/// Replaces the mount at `target`, or stacks on top of it and returns `true`. The thread's working directory must be
+/// `/proc/self/fd`.
 fn replace(root: &OwnedFd, tree: &OwnedFd, target: &str) -> io::Result<bool> {
     let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     let old = openat2(root, target, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), how)?;
-    // A container may have changed its directories. It must not get anything else unmounted.
+    // The container may have rearranged its directories. It must not trick us into unmounting something else.
     if fstat(&old)?.st_dev != fstat(tree)?.st_dev {
         return Err(io::Error::other(format!("{target} has been replaced inside the container")));
     }
@@ -297,7 +297,7 @@ fn replace(root: &OwnedFd, tree: &OwnedFd, target: &str) -> io::Result<bool> {
             unmount(old.as_raw_fd().to_string(), UnmountFlags::DETACH)?;
             Ok(false)
         }
-        // Before Linux 6.5, the new mount can only cover the old one, which stays until the container ends.
+        // Before Linux 6.5, the new mount can only be stacked on the old one, which stays until the container exits.
         Err(Errno::INVAL) => {
             move_mount(tree, "", &old, "", onto)?;
             Ok(true)

@@ -63,7 +63,7 @@ pub use users::UserIds;
 
 /// The executor's own file in each container's directory.
 const META_FILE: &str = "container.json";
-/// Events that are kept for a slow subscriber.
+/// The maximum number of events buffered for a slow subscriber.
 const EVENTS_MAX: usize = 4096;
 /// How long the processes of a killed container may take to exit. A process in uninterruptible sleep takes longer.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -84,14 +84,14 @@ pub struct Config {
     pub root_dir: PathBuf,
     /// Sockets and locks. Should not survive a restart of the machine.
     pub run_dir: PathBuf,
-    /// The cgroup above all containers, relative to the root of the hierarchies, for example `rswarm` or
-    /// `rswarm/n1`. No two executors may have the same.
+    /// The parent cgroup of all containers, relative to the hierarchy root, for example `rswarm` or `rswarm/n1`. It
+    /// must be unique per executor.
     pub cgroup_parent: String,
     /// The mount point of the hierarchies, usually `/sys/fs/cgroup`.
     pub cgroup_mount: PathBuf,
     /// The host ID range for containers with a user namespace.
     pub user_ids: UserIds,
-    /// The OCI runtime that creates the containers. None: their shims do.
+    /// The external OCI runtime that creates the containers; `None` if the shims do.
     pub runtime: Option<PathBuf>,
 }
 
@@ -112,7 +112,7 @@ pub enum Error {
     /// The container's command could not be executed; the exit record has the same reason.
     #[error("{message}")]
     Start {
-        /// 125: set-up failed; 126: the program cannot be executed; 127: it does not exist.
+        /// 125: setup failed; 126: the command cannot be executed; 127: the command was not found.
         code: i32,
         message: String,
     },
@@ -186,7 +186,7 @@ pub enum State {
     Exited(Exit),
 }
 
-/// A container, as it is now.
+/// A snapshot of a container's state.
 #[derive(Clone, Debug)]
 pub struct Container {
     /// The container's id.
@@ -213,7 +213,7 @@ pub enum Event {
 pub struct Events(broadcast::Receiver<Event>);
 
 impl Events {
-    /// The next event. None: the executor is gone.
+    /// The next event, or `None` once the executor has been dropped.
     pub async fn next(&mut self) -> Option<Event> {
         match self.0.recv().await {
             Ok(event) => Some(event),
@@ -266,7 +266,7 @@ impl Executor {
         Box::pin(Self::adopted(config))
     }
 
-    /// The reason why some or all limits are not enforced on this machine. None: all are.
+    /// The reason why some or all limits are not enforced on this host, or `None` if all are.
     pub fn limits_unenforced(&self) -> Option<&str> {
         self.inner.unlimited.as_deref()
     }
@@ -281,7 +281,7 @@ impl Executor {
         &self.inner.lacks
     }
 
-    /// The name and version of the OCI runtime that creates the containers. None: their shims do.
+    /// The name and version of the external OCI runtime; `None` if the shims create the containers.
     pub fn runtime(&self) -> Option<&str> {
         self.inner.runtime.as_ref().map(|runtime| runtime.name.as_str())
     }
@@ -403,8 +403,7 @@ impl Executor {
     }
 
     /// Changes the limits of a running container. Limits that this machine cannot enforce are ignored.
-    /// Changes are made one after the other, so that the last one wins, even if the caller of an earlier one
-    /// has given up.
+    /// Updates are serialized, so the last one wins, even if an earlier call was canceled.
     pub async fn update(&self, id: &str, limits: Limits) -> Result<()> {
         if let Some(reason) = self.lacks_huge_pages(&limits) {
             return Err(Error::Invalid { id: id.into(), reason });
@@ -460,8 +459,7 @@ impl Executor {
         self.inner.leftovers.gone().await;
     }
 
-    /// Removes the parent cgroups of containers if there is no container, and as far as other software does
-    /// not use them.
+    /// Removes the containers' parent cgroups if there are no containers and no other software uses them.
     pub async fn tidy(&self) {
         let executor = self.clone();
         blocking(move || {

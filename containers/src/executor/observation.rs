@@ -1,4 +1,4 @@
-//! Facts about a running container, read from the kernel: its processes and its files.
+//! Inspects a running container's processes and files through the kernel.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -16,17 +16,17 @@ use super::{Error, Executor, Result, State, blocking, dial, io_error};
 
 /// The kernel reports CPU times in hundredths of a second, whatever its internal unit.
 const TICK_NS: u64 = 10_000_000;
-/// The longest command line, in bytes; longer ones are cut.
+/// The maximum length of a command line, in bytes; longer ones are truncated.
 const COMMAND_MAX: usize = 4096;
 
 /// A process of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Process {
-    /// The pid on this machine.
+    /// The PID on the host.
     pub pid: i32,
     /// The parent's pid.
     pub ppid: i32,
-    /// The user id on this machine.
+    /// The UID on the host.
     pub uid: u32,
     /// The start time, in milliseconds since the epoch.
     pub started_unix_ms: u64,
@@ -79,7 +79,7 @@ impl Executor {
             }
             State::Created | State::Exited(_) if to_write => Err(Error::NotRunning(id.into())),
             State::Created | State::Exited(_) => {
-                // Files on the disk have the container's own ids.
+                // Files on disk are owned by container IDs, not by the mapped host IDs.
                 let directory = entry.directory.clone();
                 let open = move || exited_mounts::complete(&directory);
                 crate::host_path::run(id, open).await.flatten().map(Root::from).map_err(what)
@@ -94,7 +94,7 @@ impl Executor {
         blocking(move || exited_mounts::bound(&directory)).await.map_err(what)
     }
 
-    /// The first process of a running container.
+    /// The main process of a running container.
     pub(super) fn process(&self, id: &str) -> Result<Running> {
         match self.running(id)?.state() {
             State::Running(running) => Ok(running),
@@ -113,7 +113,7 @@ fn processes(running: &Running) -> std::io::Result<Vec<Process>> {
     let inside = pids.filter(|pid| namespace(*pid).is_ok_and(|other| other == own));
     let mut found: Vec<Process> = inside.filter_map(|pid| process(pid, boot_ms)).collect();
     if start_ticks(running.pid) != Some(running.start_ticks) {
-        // The container's pid belongs to another process now.
+        // The container's PID has been reused by another process.
         return Err(std::io::Error::new(std::io::ErrorKind::NotFound, "the container has exited"));
     }
     found.sort_by_key(|process| process.pid);

@@ -27,7 +27,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 pub enum Probe {
     /// Healthy if this command, run in the container as the container's user, exits with 0.
     Exec {
-        /// The program and its arguments; the first is looked up in the container's `PATH`.
+        /// The executable, which is looked up in the container's `PATH`, and its arguments.
         args: Vec<String>,
     },
     /// Healthy if a GET request returns a status from 200 to 399.
@@ -114,7 +114,7 @@ fn output_pipe() -> io::Result<(pipe::Receiver, [OwnedFd; 3])> {
     Ok((pipe::Receiver::from_owned_fd(reader.into())?, stdio))
 }
 
-/// Waits for `run`, and keeps the output until shortly after its end.
+/// Awaits `run` while collecting output, and keeps draining briefly after it completes.
 async fn while_reading<T>(
     reader: &mut pipe::Receiver,
     output: &mut Vec<u8>,

@@ -1,5 +1,4 @@
-//! Limits the size of a container's writable layer. The layer is a project with a quota, on file systems with
-//! project quotas (ext4 and XFS, mounted with `prjquota`).
+//! Limits the size of a container's writable layer with project quotas (ext4 and XFS, mounted with `prjquota`).
 
 use nix::libc;
 use std::ffi::c_int;
@@ -39,7 +38,7 @@ pub fn limit(directories: &[PathBuf], bytes: u64) -> io::Result<()> {
     let opened: Vec<File> = directories.iter().map(File::open).collect::<io::Result<_>>()?;
     let Some(first) = opened.first() else { return Ok(()) };
     let inode = first.metadata()?.ino();
-    // Derived from the inode, which is unique, but may be longer than a project id.
+    // Derived from the inode number, which is unique but may be wider than a project ID.
     let mut project = ((inode ^ (inode >> 32)) as u32).max(1);
     while is_taken(first, project).map_err(explain_error)? {
         project = project.wrapping_add(1).max(1);
@@ -64,7 +63,7 @@ fn is_taken(directory: &File, project: u32) -> io::Result<bool> {
     }
 }
 
-/// Adds a directory to a project, with all files that will be made in it.
+/// Assigns a directory to a project. Files created in it inherit the project.
 fn join(directory: &File, project: u32) -> io::Result<()> {
     let mut attributes = Attributes::default();
     // SAFETY: the kernel writes this structure.

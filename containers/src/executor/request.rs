@@ -21,13 +21,13 @@ pub struct ContainerRequest {
     pub id: String,
     /// The image's layers, topmost first; at least one, which may be an empty directory.
     pub lower: Vec<PathBuf>,
-    /// The program and its arguments: the image's entrypoint and command already joined.
+    /// The executable and its arguments: the image's entrypoint followed by its command.
     pub args: Vec<String>,
     /// `NAME=value`; `PATH`, `HOSTNAME` and `HOME` are added where missing.
     pub env: Vec<String>,
     /// The user: `""` (root), `uid[:gid]` or `name[:group]`, looked up in the image's files.
     pub user: String,
-    /// The working directory: absolute, made if missing; `""` is `/`.
+    /// The absolute working directory, created if missing; `""` means `/`.
     pub workdir: String,
     /// The hostname, at most 64 bytes; `""` takes the first 12 bytes of the ID.
     pub hostname: String,
@@ -37,8 +37,8 @@ pub struct ContainerRequest {
     pub mounts: Vec<Mount>,
     /// Files whose bytes are only in memory, mounted after all others.
     pub files: Vec<MemoryFile>,
-    /// The paths at which the container finds the socket of [`Executor::listen`](super::Executor::listen), which must
-    /// be there before the container starts.
+    /// The container paths at which the socket of [`Executor::listen`](super::Executor::listen) is mounted. The socket
+    /// must exist before the container starts.
     pub sockets: Vec<String>,
     /// The propagation mode of bind mounts, by target; private for those not listed.
     pub propagation: BTreeMap<String, Propagation>,
@@ -47,9 +47,9 @@ pub struct ContainerRequest {
     pub netns: Option<PathBuf>,
     /// Resource limits.
     pub limits: Limits,
-    /// The largest size of the container's writable layer, in bytes; none is no limit.
+    /// The size limit of the container's writable layer, in bytes; `None` means unlimited.
     pub layer_bytes: Option<u64>,
-    /// The number of the signal that asks the container to stop.
+    /// The number of the stop signal.
     pub stop_signal: i32,
     /// The grace period if the container's shim has to stop it without the daemon.
     pub stop_grace: Duration,
@@ -57,7 +57,7 @@ pub struct ContainerRequest {
     pub labels: BTreeMap<String, String>,
     /// Annotations in the container's OCI specification.
     pub annotations: BTreeMap<String, String>,
-    /// Settings of the log, in place of the profile's log driver.
+    /// Log settings. They take precedence over the log driver in `profile`.
     pub log: LogOptions,
     /// Fields of every journal entry, for a log that is kept in the journal.
     pub journal: Vec<(String, String)>,
@@ -106,12 +106,12 @@ impl ContainerRequest {
 pub struct Hook {
     /// The event, by its OCI name: `createContainer`, `poststop`, …
     pub hook_name: String,
-    /// The program's absolute path.
+    /// The executable's absolute path.
     pub path: PathBuf,
-    /// The program's arguments, its name first.
+    /// The arguments, including `argv[0]`.
     #[serde(default)]
     pub args: Vec<String>,
-    /// The program's whole environment.
+    /// The hook's complete environment.
     #[serde(default)]
     pub env: Vec<String>,
     /// The timeout in seconds.
@@ -146,14 +146,14 @@ pub enum Mount {
     Bind {
         /// An absolute path that exists.
         source: PathBuf,
-        /// An absolute path; made if missing.
+        /// An absolute path; created if missing.
         target: String,
         /// The mount is read-only.
         readonly: bool,
     },
     /// A file system in memory.
     Tmpfs {
-        /// An absolute path; made if missing.
+        /// An absolute path; created if missing.
         target: String,
         /// The size in bytes. None: half of the machine's memory.
         size_bytes: Option<u64>,
@@ -175,7 +175,7 @@ impl Mount {
     }
 }
 
-/// Differences from the default privileges that are not options of the profile.
+/// Privilege settings that are not part of the container options in `Profile`.
 #[derive(Clone, Debug, Default)]
 pub struct Privileges {
     /// The root file system is read-only.
@@ -271,7 +271,7 @@ pub(super) fn check(request: &ContainerRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// Files in `/proc` that may be replaced, as with runc: lxcfs shows a container's own share there.
+/// Files in `/proc` that may be mounted over, as in runc. lxcfs uses them to show per-container values.
 const IN_PROC: [&str; 9] =
     ["cpuinfo", "diskstats", "loadavg", "meminfo", "net/dev", "slabinfo", "stat", "swaps", "uptime"];
 

@@ -1,5 +1,4 @@
-//! An OCI runtime that creates this node's containers instead of the shim: which ones can be used, and which
-//! requests they do not support.
+//! External OCI runtimes, which create containers instead of the shim: the supported runtimes and their limitations.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;

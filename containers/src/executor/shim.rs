@@ -19,8 +19,8 @@ static PROGRAM: &[u8] = include_bytes!(env!("RSWARM_SHIM"));
 /// How long a container may take to start. Only a broken file system takes this long.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How many copies are tried until one can be sealed. The kernel refuses to seal a file while it uses one of
-/// its pages, for example when it compacts memory.
+/// The number of attempts to create a sealed copy. Sealing fails while the kernel holds one of the file's pages, for
+/// example during memory compaction.
 const SEAL_ATTEMPTS: usize = 10;
 
 /// The shim binary in a sealed memfd: shared by all shims, and not writable through any of them.
@@ -37,7 +37,7 @@ impl Program {
 
     fn copy() -> io::Result<Self> {
         let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
-        // Before Linux 6.3, memory files were always executable, and the flag did not exist.
+        // Before Linux 6.3, memfds were always executable, and the flag did not exist.
         let memory = rustix::fs::memfd_create("rswarm-shim", flags | MemfdFlags::EXEC)
             .or_else(|_| rustix::fs::memfd_create("rswarm-shim", flags))?;
         let mut rest = PROGRAM;
@@ -59,7 +59,7 @@ impl Program {
         };
         let shim_log = OpenOptions::new().create(true).append(true).open(directory.join(SHIM_LOG_FILE))?;
         let mut command = Command::new(format!("/proc/self/fd/{}", self.0.as_raw_fd()));
-        // `Command` starts a process without copying this one only if it is given no working directory.
+        // `Command` uses `posix_spawn` instead of `fork` only if no working directory is set.
         command.arg(directory).arg(run_directory).env_clear();
         // The lock is passed as standard input, so it is held exactly as long as the shim lives.
         command.stdin(Stdio::from(lock)).stdout(Stdio::piped()).stderr(Stdio::from(shim_log));
@@ -76,7 +76,7 @@ impl Program {
     }
 }
 
-/// Reads up to a newline or the end.
+/// Reads up to a newline or EOF.
 fn read_line(pipe: &mut (impl Read + AsFd), deadline: Instant) -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
     let mut buffer = [0; 4096];
@@ -95,7 +95,7 @@ fn read_line(pipe: &mut (impl Read + AsFd), deadline: Instant) -> io::Result<Vec
     Ok(line)
 }
 
-/// Takes the lock that a shim holds while it lives. None: the shim is alive.
+/// Tries to take the lock that a running shim holds. Returns `None` if the shim is alive.
 pub(super) fn try_lock(run_directory: &Path) -> io::Result<Option<File>> {
     let path = run_directory.join(LOCK_FILE);
     let file = OpenOptions::new().create(true).truncate(false).read(true).write(true).open(path)?;

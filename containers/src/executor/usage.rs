@@ -118,7 +118,7 @@ impl Executor {
         blocking(move || executor.each(|entry| entry.read(measured))).await
     }
 
-    /// For each running container, the number of forks that its PID limit has failed, and the limit.
+    /// For each running container, the number of forks that failed because of its PID limit, and that limit.
     pub async fn pid_limit_hits(&self) -> BTreeMap<String, (u64, u64)> {
         let executor = self.clone();
         blocking(move || {
@@ -213,7 +213,7 @@ mod tests {
     use rswarm_shim::cgroup::Layout;
     use std::path::Path;
 
-    /// Writes the files of a control group, by controller, name and text.
+    /// Writes cgroup files, each given as controller, name and contents.
     fn write(root: &Path, files: &[(&str, &str, &str)]) {
         for (controller, name, text) in files {
             let directory = root.join(controller).join("web");

@@ -49,7 +49,7 @@ impl UserIds {
         let taken: BTreeSet<u32> = taken.map(|ids| ids.first).collect();
         let firsts = (0..self.count / IDS_PER_CONTAINER).map(|index| self.first + index * IDS_PER_CONTAINER);
         let free = |first: &u32| {
-            // Older ranges may overlap two of the present ones if the configured first id has changed since.
+            // If the configured first ID has changed, an older range may overlap two of the current ones.
             let (below, above) =
                 (first.saturating_sub(IDS_PER_CONTAINER - 1), first.saturating_add(IDS_PER_CONTAINER - 1));
             taken.range(below..=above).next().is_none()

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 pub(crate) struct MountTable(BTreeSet<PathBuf>);
 
 impl MountTable {
-    /// Without `/proc`, everything counts as one file system.
+    /// Reads the table. Without `/proc`, all paths are treated as one file system.
     pub(crate) fn read() -> Self {
         Self::parse(&std::fs::read("/proc/self/mounts").unwrap_or_default())
     }
@@ -41,7 +41,7 @@ fn shared_in(text: &[u8]) -> Vec<PathBuf> {
     let shared = text.split(|byte| *byte == b'\n').filter_map(|line| {
         let mut fields = line.split(|byte| *byte == b' ').skip(1);
         let (point, kind) = (fields.next()?, fields.next()?);
-        // A machine that boots from the network still has a root of its own.
+        // The root of a network-booted host is not shared with other nodes.
         (SHARED.contains(&kind) && point != b"/").then(|| unescape(point))
     });
     shared.collect()

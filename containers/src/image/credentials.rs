@@ -213,8 +213,7 @@ impl Config {
     }
 }
 
-/// Whether an entry of the configuration belongs to a registry. Docker stores the credentials for its own
-/// registry under an old address.
+/// Whether a configuration key refers to `registry`. Docker stores Docker Hub credentials under a legacy address.
 fn is_same_registry(key: &str, registry: &str) -> bool {
     let is_hub = |host: &str| matches!(host, "docker.io" | "index.docker.io" | "registry-1.docker.io");
     let key = key.trim_start_matches("https://").trim_start_matches("http://");

@@ -11,10 +11,10 @@ use super::{Digest, Image, Reference, Result, Store, Swept, is_builtin};
 pub struct Evictable {
     /// The image.
     pub image: Image,
-    /// The names that a user of this machine has given it, by `pull`, `tag` or `load`. It can only be fetched again if
-    /// a registry knows it by each of them.
+    /// The names that a local user has given it with `pull`, `tag` or `load`. It can only be fetched again if a
+    /// registry has it under each of them.
     pub user_names: Vec<Reference>,
-    /// When the image arrived.
+    /// When the image was added to the store.
     pub added: SystemTime,
 }
 

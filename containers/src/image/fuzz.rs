@@ -68,7 +68,7 @@ pub fn challenge(bytes: &[u8]) {
 mod tests {
     use super::*;
 
-    /// Calls `each` with every input that the fuzzer has kept for this target.
+    /// Calls `each` with every input in this target's fuzz corpus.
     fn replay(target: &str, each: impl Fn(&[u8])) {
         let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(target);
         let mut count = 0;

@@ -1,4 +1,4 @@
-//! The store's index: the images with their parts, and their names.
+//! The store's index: the images, their blobs and layers, and their names.
 
 use std::collections::{BTreeMap, BTreeSet};
 

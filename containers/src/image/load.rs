@@ -30,7 +30,7 @@ pub struct Loaded {
     pub references: Vec<Reference>,
 }
 
-/// A pointer to a blob, in manifests and indices.
+/// An OCI content descriptor, which references a blob from a manifest or an index.
 #[derive(Deserialize, Clone, Debug)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Descriptor {
@@ -274,8 +274,8 @@ impl Store {
         Ok(images)
     }
 
-    /// Makes and stores a manifest for an image that has none, as in Docker's format. The manifest depends on
-    /// the image's content alone.
+    /// Generates and stores a manifest for an image without one, as in Docker's archive format. The manifest depends
+    /// only on the image's content.
     pub(super) fn put_manifest(&self, (config, size): (&Digest, u64), layers: &[Value]) -> Result<Digest> {
         let manifest = json!({
             "schemaVersion": 2,
@@ -335,7 +335,7 @@ impl Store {
         Ok(images)
     }
 
-    /// Whether an entry of an index leads to an image, or to an index of images.
+    /// Whether an index entry refers to an image or to an index of images.
     fn is_image(&self, entry: &Descriptor) -> Result<bool> {
         if !entry.media_type.is_empty() && !MANIFESTS.contains(&&*entry.media_type) {
             return Ok(false);
@@ -353,7 +353,7 @@ impl Store {
             .all(|layer| layer.media_type.is_empty() || layer.media_type.contains("tar")))
     }
 
-    /// The manifest for this machine that an entry of an index leads to, through at most one more index.
+    /// Resolves an index entry to the manifest for this platform, through at most one nested index.
     fn follow(&self, entry: &Descriptor) -> Result<Digest> {
         let what = format!("manifest {}", entry.digest);
         if !self.has_blob(&entry.digest) {

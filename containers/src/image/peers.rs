@@ -17,7 +17,7 @@ use super::scratch::is_disk_error;
 use super::store::DOCUMENT_MAX;
 use super::{Digest, IoContext, Result, Store};
 
-/// How long a node that has sent wrong bytes is avoided.
+/// How long a peer that sent corrupt data is avoided.
 const AVOID_DURATION: Duration = Duration::from_secs(600);
 /// The maximum number of avoided nodes that are tracked.
 const AVOIDED_MAX: usize = 1000;
@@ -94,7 +94,7 @@ pub(super) enum PeerFetch {
     Not(Option<DownloadPermit>),
 }
 
-/// The connections to other nodes, with those to avoid.
+/// Fetches blobs from peers, and tracks which peers to avoid.
 pub(super) struct PeerFetcher {
     neighbours: Arc<dyn BlobPeers>,
     avoided: Mutex<BTreeMap<String, Instant>>,

@@ -580,8 +580,8 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Fetches a blob from the registry under this node's permit. The outer error is final; after the inner
-    /// one, another node may still succeed.
+    /// Fetches a blob from the registry under this node's permit. The outer error is fatal; after an inner error,
+    /// another node may still succeed.
     async fn blob_from_registry(
         &self,
         blob: &Descriptor,
@@ -622,8 +622,7 @@ impl<'a> Source<'a> {
         Ok(Ok(()))
     }
 
-    /// Appends the arriving bytes to `ingest`. The outer error is final; after the inner one, the transfer
-    /// may be tried again.
+    /// Appends the received bytes to `ingest`. The outer error is fatal; the inner one is retryable.
     async fn transfer(
         &self,
         blob: &Descriptor,

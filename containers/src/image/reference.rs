@@ -1,4 +1,4 @@
-//! Names of images, by Docker's grammar: `[registry/]path[:tag][@digest]`.
+//! Image references, following Docker's grammar: `[registry/]path[:tag][@digest]`.
 
 use std::fmt;
 use std::str::FromStr;

@@ -64,7 +64,7 @@ impl Registries {
     /// No mirrors, and the credentials of `$DOCKER_CONFIG/config.json` or `~/.docker/config.json`.
     pub fn from_environment() -> Self {
         let directory = std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
-        // Service managers set no HOME for programs that run as root.
+        // Service managers do not set `HOME` for services that run as root.
         let root = || rustix::process::geteuid().is_root().then(|| PathBuf::from("/root"));
         let home = || std::env::var_os("HOME").map(PathBuf::from).or_else(root);
         let directory = directory.or_else(|| Some(home()?.join(".docker")));
@@ -86,7 +86,7 @@ impl Registries {
         Self { given: Some((registry.to_owned(), credentials)), ..self.clone() }
     }
 
-    /// Tries these credentials at `registry` (empty for Docker's), and stores them if they are accepted.
+    /// Verifies the credentials with `registry` (empty for Docker Hub), and stores them if they are accepted.
     /// Returns the registry's name.
     ///
     /// # Errors
@@ -181,7 +181,7 @@ fn failed(registry: &str, why: &str) -> Error {
     Error::Login { registry: registry.to_owned(), why: why.to_owned() }
 }
 
-/// The host of a registry that users may write with `https://` or with Docker's old address.
+/// The host of a registry, which users may write with `https://` or as Docker Hub's legacy address.
 fn host_of(registry: &str) -> Result<String> {
     let host = registry.trim_start_matches("https://").trim_start_matches("http://");
     let host = host.split('/').next().unwrap_or_default();

@@ -28,8 +28,8 @@ impl Store {
         self.inner.services.load_full().map_or_else(Vec::new, |services| (services.0)())
     }
 
-    /// Returns the images that this machine lacks. The other images can be used by their names from now on,
-    /// unless a user has given these names to other images.
+    /// Returns the wanted images that are not in the store. The others become resolvable by name, unless a user has
+    /// assigned that name to another image.
     pub fn missing(&self, wanted: &[(Reference, bool)]) -> Result<Vec<Reference>> {
         let index = self.index()?;
         let here =

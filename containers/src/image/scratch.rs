@@ -1,5 +1,4 @@
-//! Unfinished parts of the store: locks, blobs that are being written, and directories that are removed
-//! unless they are completed.
+//! The store's temporary state: locks, partially written blobs, and directories that are removed unless committed.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -23,8 +23,8 @@ const FORMAT: u32 = 1;
 /// The shortest image ID prefix for a service; anything shorter is a name. Docker shows this many characters.
 const ID_MIN: usize = 12;
 
-/// Limits on the size of images. The disk sets a lower one; these stop archives that claim or unpack to more
-/// than any image needs.
+/// Size limits for images. Disk space is usually the tighter limit; these reject archives that declare or unpack to
+/// an implausible size, such as decompression bombs.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// The size of one compressed blob in bytes.
@@ -232,7 +232,7 @@ impl Store {
         Ok(images)
     }
 
-    /// Gives `image` a further name, which is removed from any other image.
+    /// Adds a name to `image`, and removes that name from any other image.
     ///
     /// # Errors
     /// [`Error::NotFound`] if the image has been removed.
@@ -425,8 +425,8 @@ impl Store {
         self.unpack_from(file, blob, diff_id, self.inner.limits.for_blob(bytes), |_| Ok(()))
     }
 
-    /// Unpacks a layer while it arrives. The layer becomes visible only after the blob's digest has been
-    /// checked. Until then its size is only a claim, so a very large layer has to wait for [`Store::unpack`].
+    /// Unpacks a layer while it downloads. The layer becomes visible only after the blob's digest has been verified.
+    /// Until then its declared size is untrusted, so a very large layer has to wait for [`Store::unpack`].
     pub(super) fn unpack_streaming(&self, coming: Follower, blob: &Digest, diff_id: &Digest) -> Result<()> {
         if self.layer_path(diff_id).is_dir() {
             return Ok(());

@@ -36,7 +36,7 @@ const DEPTH_MAX: usize = 512;
 /// The xattr namespace that overlayfs uses on this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum XattrNamespace {
-    /// `trusted.overlay.*`: needs CAP_SYS_ADMIN in the first user namespace.
+    /// `trusted.overlay.*`: needs `CAP_SYS_ADMIN` in the initial user namespace.
     Trusted,
     /// `user.overlay.*`: for mounts with the option `userxattr`, in a user namespace.
     User,
@@ -153,7 +153,7 @@ impl<'a> Unpacker<'a> {
         let Some((name, parents)) = parts.split_last() else {
             return if entry.kind == Kind::Directory { self.own_directory(entry) } else { Ok(()) };
         };
-        // Files of aufs, which no image needs.
+        // Skip aufs metadata files, which no image needs.
         if *name != OPAQUE && parts.iter().any(|part| part.starts_with(b".wh..wh.")) {
             return Ok(());
         }
@@ -269,7 +269,7 @@ impl<'a> Unpacker<'a> {
     ) -> io::Result<()> {
         let found = kind_of(parent, name)?;
         if found.is_some() && entry.kind != Kind::Directory {
-            // The replaced entry may have been on the path to the remembered directory.
+            // The replaced entry may have been an ancestor of the cached directory.
             self.last = None;
         }
         match (found, entry.kind) {
@@ -377,7 +377,7 @@ impl<'a> Unpacker<'a> {
         let mode = Mode::from_raw_mode(0o600);
         match mknodat(parent, name, FileType::CharacterDevice, mode, makedev(major, minor)) {
             Ok(()) => self.own_with_mode(entry, parent, name),
-            // In a user namespace no devices can be made.
+            // Device nodes cannot be created in a user namespace.
             Err(Errno::PERM) => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -393,7 +393,7 @@ impl<'a> Unpacker<'a> {
         Ok(utimensat(parent, name, &times(entry.mtime), AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
-    /// Sets the owner of an entry. In a user namespace without this id, the owner stays that of this process.
+    /// Sets the owner of an entry. If the ID is unmapped in this user namespace, the owner is left unchanged.
     fn chown(
         &self,
         chown: impl FnOnce(Option<Uid>, Option<Gid>) -> Result<(), Errno>,
@@ -418,7 +418,7 @@ impl<'a> Unpacker<'a> {
     }
 }
 
-/// The names in a path. An absolute path starts at the layer's root; `..` is refused.
+/// Splits a path into components. An absolute path starts at the layer's root; `..` is rejected.
 fn parts(path: &[u8]) -> io::Result<Vec<&[u8]>> {
     let parts: Vec<&[u8]> =
         path.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b".")).collect();
@@ -455,14 +455,13 @@ fn make_directory(parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
     Ok(fchmod(real_directory(parent, name)?, Mode::from_raw_mode(0o755))?)
 }
 
-/// Opens a directory, but not through a link, so that it can be changed.
+/// Opens a directory for modification, without following symlinks.
 fn real_directory(parent: &OwnedFd, name: &[u8]) -> io::Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     Ok(openat2(parent, name, flags, Mode::empty(), ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS)?)
 }
 
-/// Keeps attributes that change a file's permissions, refuses those that control overlayfs, and ignores
-/// others.
+/// Applies xattrs that affect a file's permissions, rejects those that control overlayfs, and ignores the rest.
 fn set_xattrs(entry: &Entry, file: BorrowedFd<'_>) -> io::Result<()> {
     for (key, value) in &entry.xattrs {
         if key.starts_with(b"trusted.") || key.starts_with(b"user.overlay.") {

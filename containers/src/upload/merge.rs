@@ -31,7 +31,7 @@ pub struct Target {
     pub data: PathBuf,
     /// The directory of the records, on the same file system.
     pub records: PathBuf,
-    /// Whether the files came from an archive. The first upload then changes none, and is only the base for the next.
+    /// Whether the files were restored from an archive. The first upload then only sets the merge base.
     pub is_restored: bool,
 }
 
@@ -59,7 +59,7 @@ impl Target {
         serde_json::from_slice(&self.read(LAST).ok()??).ok()
     }
 
-    /// The treatment of an upload's conflicts. A return to an earlier upload treats them as the merge that it undoes.
+    /// The conflict policy for an upload. A rollback uses the policy of the merge that it undoes.
     pub fn policy(&self, upload: &Upload) -> OnConflict {
         match self.last().filter(|last| upload.sequence < last.sequence) {
             Some(Last { replaces: true, .. }) => OnConflict::Replace,
@@ -157,7 +157,7 @@ impl Target {
         if self.is_restored && !self.has_base() { Ok(upload.clone()) } else { self.base(tree) }
     }
 
-    /// The last upload, with those changes of an interrupted merge that have reached the files.
+    /// The merge base: the last upload, plus the changes that an interrupted merge has already applied.
     fn base(&self, tree: &Tree) -> io::Result<Manifest> {
         let manifest = |name| self.read(name)?.map(|bytes| parse(&bytes)).transpose();
         let mut base = manifest(BASE)?.unwrap_or_default();
@@ -182,7 +182,7 @@ impl Target {
         Ok(base)
     }
 
-    /// A record may have come from another node with the volume, so no link is followed.
+    /// Reads a record without following symlinks, since it may have come from another node with the volume.
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         let flags = nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK;
         let file = match File::options().read(true).custom_flags(flags).open(self.records.join(name)) {

@@ -1,7 +1,7 @@
 //! The three-way comparison of the previous upload, the new upload and the files of a volume.
 //!
-//! A change of the project applies where the container has changed nothing. Only contents conflict: a mode or an owner
-//! that the container has set stays, because many images change the owner of their data at every start.
+//! A change in the project is applied to files that the container has not modified. Only contents can conflict: a mode
+//! or owner set by the container is preserved, because many images `chown` their data at every start.
 
 use super::manifest::{Content, Entry, Manifest, split};
 use super::tree::Tree;
@@ -19,7 +19,7 @@ const SQLITE_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
 pub(super) struct Plan {
     /// Files and directories that get another mode or owner.
     pub(super) updates: Vec<(String, Entry)>,
-    /// Paths to remove, from the last to the first, and whether a directory goes with its contents.
+    /// Paths to remove, in reverse order, and whether each removal is recursive.
     pub(super) removals: Vec<(String, bool)>,
     /// Entries to write. Directories come before their contents.
     pub(super) writes: Vec<(String, Entry)>,
@@ -37,9 +37,9 @@ struct Planner<'a> {
     plan: Plan,
     /// The directories that the plan creates.
     created: BTreeSet<&'a str>,
-    /// The files that the plan removes before it looks at them.
+    /// The files that the plan removes before comparing them.
     cleared: BTreeSet<&'a str>,
-    /// The conflicts that stay as they are, with everything below them.
+    /// The conflicting paths that are left unchanged, including their subtrees.
     kept: BTreeSet<&'a str>,
 }
 
@@ -204,7 +204,7 @@ impl<'a> Planner<'a> {
     }
 
     fn write(&mut self, path: &'a str, present: Option<&Entry>, entry: Entry) {
-        // A rename replaces a file, but not with a directory, and no directory.
+        // A rename can only replace a file with a file, so remove the old entry if either is a directory.
         if present.is_some_and(|present| present.is_directory() || entry.is_directory()) {
             self.plan.removals.push((path.to_owned(), true));
         }
@@ -251,7 +251,7 @@ pub(super) fn content(entry: Option<&Entry>) -> Option<&Content> {
     entry.map(|entry| &entry.content)
 }
 
-/// The directories above a path, from the root on.
+/// The ancestors of a path, starting at the root.
 fn ancestors(path: &str) -> impl Iterator<Item = &str> {
     (!path.is_empty()).then_some("").into_iter().chain(path.match_indices('/').map(|(end, _)| &path[..end]))
 }

@@ -24,7 +24,7 @@ const MANIFESTS: &str = "manifests";
 const BLOBS: &str = "blobs";
 const TREES: &str = "trees";
 const TMP: &str = "tmp";
-/// An upload leaves a twentieth of the disk free, or this many bytes if that is less.
+/// An upload must leave 5% of the disk free, or this many bytes if that is less.
 const RESERVE_BYTES: u64 = 1 << 30;
 /// Received blobs are stored after this many bytes, so that an interrupted transfer keeps most of its progress.
 const COMMIT_BYTES: u64 = 128 << 20;
@@ -62,7 +62,7 @@ impl Store {
         Ok(Self { directory, serial: AtomicU64::new(0), roots: Mutex::default(), building: Mutex::default() })
     }
 
-    /// Stores a manifest, or renews its protection, and returns its digest.
+    /// Stores a manifest, or restarts its garbage collection grace period, and returns its digest.
     pub fn add_manifest(&self, bytes: &[u8]) -> io::Result<String> {
         let (manifest, digest) = (Manifest::decode(bytes)?, digest(bytes));
         // Mount points come in addition to the user's files.
@@ -90,7 +90,7 @@ impl Store {
         Manifest::decode(&self.manifest_bytes(digest)?)
     }
 
-    /// The blobs of a stored manifest that are not here. Fails if they would not fit.
+    /// The blobs of a stored manifest that are missing locally. Fails if they would not fit on the disk.
     pub fn missing(&self, digest: &str) -> io::Result<Vec<String>> {
         let (manifest, blobs) = (self.manifest(digest)?, self.directory.join(BLOBS));
         let mut missing = manifest.blobs();
@@ -124,7 +124,7 @@ impl Store {
         Ok(Receiver { store: self.clone(), directory, open: None, received: BTreeSet::new(), bytes: 0 })
     }
 
-    /// The immutable tree of an upload that is here. It is built at the first call.
+    /// The immutable tree of a stored upload. It is built on first use.
     pub fn tree(&self, digest: &str) -> io::Result<PathBuf> {
         let (path, _building) = (self.path(TREES, digest)?, lock(&self.building));
         if !path.exists() {
@@ -142,8 +142,7 @@ impl Store {
         Ok(path)
     }
 
-    /// Removes the uploads that are not `retained` and have not been added within `grace`, and the trees that are not
-    /// `mounted` and are as old.
+    /// Removes uploads that are not `retained` and trees that are not `mounted`, once they are older than `grace`.
     pub fn collect(
         &self,
         retained: &BTreeSet<String>,

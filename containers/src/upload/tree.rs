@@ -15,7 +15,7 @@ use std::path::Path;
 const DEPTH_MAX: usize = 400;
 const DIRECTORY: OFlags =
     OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
-/// Non-blocking, in case a pipe has taken a file's place.
+/// Non-blocking, in case a file has been replaced by a FIFO.
 const FILE: OFlags = OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFlags::NONBLOCK).union(OFlags::CLOEXEC);
 
 pub(super) struct Tree(OwnedFd);
@@ -25,8 +25,8 @@ impl Tree {
         Ok(Self(open(root, DIRECTORY, Mode::empty())?))
     }
 
-    /// The entry at a path. A file is only read if it has the size of one of the `expected` ones; any other, and
-    /// any special file, gets a content that no manifest has.
+    /// The entry at a path. A file is hashed only if its size matches one of the `expected` entries. Other files,
+    /// including special files, get a placeholder content that matches no manifest.
     pub(super) fn find(&self, path: &str, expected: &[Option<&Entry>]) -> io::Result<Option<Entry>> {
         let Some((parent, name)) = self.parent(path)? else { return Ok(None) };
         let stat = match statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW) {
@@ -59,7 +59,7 @@ impl Tree {
         Ok(names)
     }
 
-    /// Calls `found` for each file at or below `path` that is not as `base` has it.
+    /// Calls `found` for each file at or below `path` that differs from `base`.
     pub(super) fn written(&self, base: &Manifest, path: &str, found: &mut dyn FnMut(&str)) -> io::Result<()> {
         let known = base.entries.get(path);
         match self.find(path, &[known])? {
@@ -69,7 +69,7 @@ impl Tree {
                 }
             }
             Some(entry) if known.is_none_or(|known| known.content != entry.content) => found(path),
-            // A name that is not UTF-8 is listed, and not found again.
+            // A non-UTF-8 name is listed lossily, so looking it up fails.
             None if path.contains(char::REPLACEMENT_CHARACTER) => found(path),
             Some(_) | None => {}
         }
@@ -130,7 +130,7 @@ impl Tree {
 
 pub(super) fn set_metadata(file: impl AsFd, entry: &Entry) -> io::Result<()> {
     match fchown(&file, Some(Uid::from_raw(entry.owner.0)), Some(Gid::from_raw(entry.owner.1))) {
-        // A daemon in a user namespace has only some ids.
+        // In a user namespace, the ID may be unmapped.
         Ok(()) | Err(Errno::INVAL) => Ok(fchmod(file, Mode::from_raw_mode(entry.mode))?),
         Err(error) => Err(error.into()),
     }

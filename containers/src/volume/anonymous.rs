@@ -16,7 +16,7 @@ use super::{
 use crate::disk::write_atomically;
 use crate::image::Digest;
 
-/// The number of digits of a name that stand for the container; the others stand for the target.
+/// The number of leading digits in a name that identify the container; the rest identify the target.
 const CONTAINER_DIGITS: usize = 32;
 /// The maximum number of volumes that an image may declare.
 pub(super) const DECLARED_MAX: usize = 100;
@@ -34,8 +34,8 @@ pub fn slot_name(prefix: &str, target: &str) -> String {
     prefix.to_owned() + &Digest::of(target.trim_end_matches('/').as_bytes()).hex()[CONTAINER_DIGITS..]
 }
 
-/// The paths at which a container gets volumes because its image declares them. At and below the container's
-/// own mounts there are none: files stay where the user has asked for them.
+/// The paths at which a container gets volumes that its image declares. Paths at or below the container's own mounts
+/// are skipped, so that files stay where the user mounted them.
 ///
 /// # Errors
 /// [`Error::Declared`].
@@ -65,8 +65,7 @@ impl Volumes {
             let _changing = self.changing();
             self.hold(&name)
         };
-        // Preparing a container can be repeated. Files are copied without a lock, since other containers would
-        // have to wait for it.
+        // Container preparation may be retried. Files are copied without the lock, which would block other containers.
         if self.record(&name)?.is_none() {
             let made = self.tmp();
             let make = || {
@@ -109,7 +108,7 @@ impl Volumes {
             if found.is_empty() {
                 return Ok(());
             }
-            // Checked in this order, because a hold ends only once its task's container exists.
+            // Check in this order, because a hold is released only after its task's container exists.
             let held = self.held.lock().unwrap_or_else(PoisonError::into_inner).clone();
             let in_use = in_use();
             for name in found.into_iter().filter(|name| !held.contains_key(name) && !in_use.contains(name)) {
@@ -118,7 +117,7 @@ impl Volumes {
                 removed.push((name, trash));
             }
         }
-        // The files may be many, and nothing needs to wait for this.
+        // Deleting many files can be slow, so it happens outside the lock.
         removed
             .into_iter()
             .try_for_each(|(name, trash)| io_context(&name, "remove it", fs::remove_dir_all(trash)))
@@ -169,7 +168,7 @@ mod tests {
         assert!(path.exists(), "a container that is being prepared, or exists, has it");
         volumes.remove_anonymous(Some("c1"), BTreeSet::new).unwrap();
         assert_eq!(listed(), BTreeSet::from([other, named.name.clone()]));
-        // After a crash, the next daemon finds those that are left.
+        // After a crash, the next daemon finds the remaining volumes.
         volumes.remove_anonymous(None, BTreeSet::new).unwrap();
         assert_eq!(listed(), BTreeSet::from([named.name]));
     }

@@ -17,7 +17,7 @@ const IMPORTS: &str = ".import";
 const REMOVED: &str = ".removed";
 
 impl Volumes {
-    /// All copies by the name of their volume. Containers have those that are `in_use`.
+    /// All copies, by volume name. `in_use` lists the volumes that containers use.
     pub fn copies(&self, in_use: &BTreeSet<String>) -> Result<BTreeMap<String, Vec<VolumeCopy>>> {
         let _changing = self.changing();
         let mut all = BTreeSet::new();
@@ -31,7 +31,7 @@ impl Volumes {
             for copy in
                 copies.iter_mut().filter(|copy| copy.location == CopyLocation::Active && copy.generation == 0)
             {
-                // What an administrator has mounted there may hang.
+                // A file system that an administrator has mounted there may hang.
                 let is_readable =
                     !copy.has_options && !in_use.contains(&name) && mounts.below(&data).is_none();
                 copy.empty = is_readable && fs::read_dir(&data).is_ok_and(|mut files| files.next().is_none());
@@ -71,7 +71,7 @@ impl Volumes {
         }
     }
 
-    /// Carries out a step. Returns false if it must wait for the containers that `users` returns.
+    /// Applies a step. Returns `false` if it must wait for the containers that `users` returns.
     pub fn apply(
         &self,
         name: &str,
@@ -98,7 +98,8 @@ impl Volumes {
                 if location == CopyLocation::Incoming && record.generation != generation {
                     return io_context(name, "use its new copy", Err(io::Error::other("it is incomplete")));
                 }
-                // A record without files, or a directory without a record, is not an active copy, but in the way.
+                // A record without files, or a directory without a record, is not an active copy.
+                // It would still block the rename.
                 if self.path(name).exists() {
                     self.displace(name, now_ms)?;
                 }
@@ -154,7 +155,7 @@ impl Volumes {
             path.join(file).symlink_metadata().is_ok_and(|it| is(&it))
         };
         let completed = match is_real(DATA, fs::Metadata::is_dir) && is_real(RECORD, fs::Metadata::is_file) {
-            // Nothing that another node has sent may point to this machine's own files.
+            // Data received from another node must not link to files on this host.
             true => read_record(&path).and_then(|record| {
                 let _ = fs::remove_file(path.join(RECORD).with_extension("tmp"));
                 for directory in [super::SNAPSHOTS, super::UPLOAD] {
@@ -189,7 +190,7 @@ impl Volumes {
         io_context(name, "create a directory for the import", fs::create_dir_all(&path)).map(|()| path)
     }
 
-    /// Makes an import the active copy, or a stale one. Returns its generation.
+    /// Promotes an import to the active copy, or to a stale one. Returns its generation.
     pub fn finish_import(&self, name: &str, as_stale: bool, is_archive: bool, now_ms: u64) -> Result<u64> {
         let _changing = self.changing();
         let (from, existing) = (self.directory.join(IMPORTS).join(name), self.record(name)?);

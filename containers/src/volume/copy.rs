@@ -1,6 +1,5 @@
-//! Copies directory trees with their metadata. Files are opened by descriptor, so concurrent changes of the
-//! source cannot lead the copy elsewhere. If the file system can share blocks between files, the copy takes
-//! no space.
+//! Copies directory trees with their metadata. Files are opened by descriptor, so concurrent changes to the source
+//! cannot redirect the copy. On file systems with reflinks, the copy takes no extra space.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -22,7 +21,7 @@ const DEPTH_MAX: usize = 200;
 /// The largest extended attribute, and the longest list of their names, in bytes.
 const XATTR_MAX: usize = 64 << 10;
 
-/// Opens a directory, but not through a link.
+/// Opens a directory without following a symlink.
 pub fn directory(path: &Path) -> io::Result<OwnedFd> {
     Ok(open(path, directory_flags(), Mode::empty())?)
 }

@@ -13,7 +13,7 @@
 //! ```
 //!
 //! A volume on another file system is mounted only while a container starts, and outside of this directory.
-//! So a program that searches or removes this directory never touches files of other file systems.
+//! So a tool that scans or deletes this directory never touches files on other file systems.
 
 mod anonymous;
 mod copies;
@@ -119,7 +119,7 @@ struct Record {
     /// The volume is empty and has never been in a container. The first container fills it with the files of
     /// its image.
     fresh: bool,
-    /// The volume was made for a container that has not started yet, so it holds no user's files.
+    /// The volume was created for a container that has not started yet, so it holds no user data.
     #[serde(default)]
     untried: bool,
     /// The volume belongs to one container and is removed with it.
@@ -128,13 +128,13 @@ struct Record {
     /// The generation that the managers have given this copy; 0 if they have not.
     #[serde(default)]
     generation: u64,
-    /// The move for which the copy is sealed against containers; 0 if it is not sealed.
+    /// The move for which the copy is sealed, so that no container can use it; 0 if it is not sealed.
     #[serde(default)]
     sealed_for: u64,
     /// The files came from `volume import` of a directory, at the time of creation.
     #[serde(default)]
     imported: bool,
-    /// They came from an archive, such as a backup.
+    /// The files came from an archive, such as a backup.
     #[serde(default)]
     unpacked: bool,
 }
@@ -148,8 +148,7 @@ impl Record {
 /// The volumes of this machine. Methods block on the disk: call them from a blocking thread.
 pub struct Volumes {
     directory: PathBuf,
-    /// The directory for mounts of other file systems: it has a directory for each container, and in that one
-    /// for each volume.
+    /// The directory for mounts of other file systems, laid out as `<container>/<volume>`.
     mounts: PathBuf,
     /// Held while volumes are created, removed or filled, so that no operation sees a partial result of
     /// another.
@@ -220,8 +219,7 @@ impl Volumes {
         self.observer.get().inspect(|observer| observer.0(name, exists));
     }
 
-    /// Opens the volumes in `directory`. Unfinished volumes, and mounts in `mounts`, that a crash has left
-    /// are removed.
+    /// Opens the volumes in `directory`. Cleans up unfinished volumes, and mounts in `mounts`, left by a crash.
     pub fn open(directory: PathBuf, mounts: PathBuf) -> io::Result<Self> {
         let old = directory.join(OLD_TMP);
         if old.exists() && !old.join(RECORD).exists() {
@@ -254,11 +252,10 @@ impl Volumes {
         self.get(name)
     }
 
-    /// The directory of a volume for a container, and a [`Hold`] to keep until the container exists. If there
-    /// is no such volume, it is created by `spec`, and filled with the files that the image has at `target`,
-    /// unless `image` is `None`. A volume on another file system is not filled, and must be
-    /// [mounted](Self::mount) before the container starts; it takes the options of `spec`, since it has no files
-    /// here. A new volume gets the `generation`.
+    /// Returns a volume's directory for a container, and a [`Hold`] to keep until the container exists. A missing
+    /// volume is created from `spec` with `generation`, and populated with the image's files at `target`, unless
+    /// `image` is `None`. A volume on another file system is not populated, and must be [mounted](Self::mount) before
+    /// the container starts; it adopts the options of `spec`, since it has no local files.
     ///
     /// # Errors
     /// [`Error::Name`], [`Error::Options`], [`Error::Differs`] if `spec` has options and the volume
@@ -322,8 +319,8 @@ impl Volumes {
         Ok(())
     }
 
-    /// Removes the mounts for a container. If the container has started, it keeps its own. A mount whose server does
-    /// not respond is left to a thread.
+    /// Unmounts a container's volumes on the host. A started container keeps its own mounts. If a server does not
+    /// respond, the unmount continues in a background thread.
     pub fn unmount(&self, container: &str) {
         let (own, container) = (self.mounts.join(container), container.to_owned());
         // Most containers have no such directory.
@@ -346,7 +343,7 @@ impl Volumes {
         }
     }
 
-    /// Notes that a container with these volumes has started.
+    /// Records that a container with these volumes has started.
     pub fn begun<'a>(&self, volumes: impl IntoIterator<Item = &'a String>) -> Result<()> {
         let _changing = self.changing();
         for name in volumes {
@@ -413,7 +410,7 @@ impl Volumes {
         })
     }
 
-    /// Removes a volume with its snapshots. `users` returns the containers that have it now.
+    /// Removes a volume with its snapshots. `users` returns the containers that currently use it.
     ///
     /// # Errors
     /// [`Error::NotFound`], [`Error::InUse`].
@@ -510,7 +507,7 @@ impl Volumes {
     }
 
     fn unused(&self, name: &str, users: impl FnOnce() -> Vec<String>) -> Result<()> {
-        // Checked in this order, because a hold ends only once its task's container exists.
+        // Check in this order, because a hold is released only after its task's container exists.
         let held = self.held.lock().unwrap_or_else(PoisonError::into_inner).contains_key(name);
         let mut users = users();
         if held {
@@ -557,7 +554,7 @@ impl Volumes {
         let write = bytes.and_then(|bytes| {
             write_atomically(&made.join(RECORD), &bytes).map_err(io::Error::other)?;
             fs::rename(&made, self.path(name))?;
-            // The managers take a reported generation as a promise that the copy exists.
+            // The managers treat a reported generation as a guarantee that the copy exists.
             if generation == 0 { Ok(()) } else { fs::File::open(&self.directory)?.sync_all() }
         });
         io_context(name, "create it", write)?;
@@ -666,7 +663,7 @@ mod tests {
         VolumeSpec::default()
     }
 
-    /// The options for a directory of this machine as a read-only volume.
+    /// The options for a read-only volume that bind-mounts a host directory.
     fn bound(device: &Path) -> VolumeSpec {
         let device = device.display().to_string();
         let options = [("type", "none"), ("device", &device), ("o", "bind,ro")];

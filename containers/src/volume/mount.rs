@@ -60,13 +60,13 @@ pub fn attach(files: &FileSystem<'_>, at: &Path) -> io::Result<()> {
 pub fn detach(at: &Path) -> io::Result<()> {
     loop {
         match umount2(at, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
-            // The directory may have two mounts: one of a killed daemon, and one of its successor.
+            // The directory may have two mounts: one from a killed daemon, and one from its successor.
             Ok(()) => {}
             Err(nix::errno::Errno::EINVAL) => break,
             Err(error) => return Err(error.into()),
         }
     }
-    // The contents are never removed, because they could be the files of a server.
+    // Never remove recursively, because the contents could be files on a remote server.
     fs::remove_dir(at)
 }
 

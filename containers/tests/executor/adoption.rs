@@ -32,7 +32,7 @@ pub fn starter(args: &[String]) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// The process id of a container whose starter has been killed.
+/// Starts a container from a process that is then killed, and returns the container's PID.
 fn orphan(bench: &Bench, id: &str, words: &[&str]) -> i32 {
     let config = &bench.config;
     let mut starter = Command::new(std::env::current_exe().unwrap())
@@ -82,7 +82,7 @@ fn a_container_dies_with_its_shim_and_is_known_to_be_lost(bench: &mut Bench) {
         };
         let dead = || !Path::new(&format!("/proc/{}/exe", running.pid)).exists();
         if adopted {
-            // The old executor's tasks end with its runtime, so that only the new one sees what has happened.
+            // The old executor's tasks stop with its runtime, so only the new executor sees what happened.
             let fresh =
                 tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
             std::mem::replace(&mut bench.runtime, fresh).shutdown_timeout(PATIENCE);

@@ -1,4 +1,4 @@
-//! The executor and the helpers that each claim gets.
+//! The test fixture: an executor and helper functions for each test case.
 
 use rswarm_containers::executor::{
     Config, ContainerRequest, Error, Executor, LogEntry, LogQuery, Probe, State,
@@ -10,16 +10,16 @@ use std::time::{Duration, Instant};
 
 pub type Claim = (&'static str, fn(&mut Bench));
 
-/// Lists claims, each under the name of its function.
+/// Lists test cases, each under the name of its function.
 macro_rules! claims {
     [$($claim:ident),* $(,)?] => { &[$((stringify!($claim), $claim)),*] };
 }
 pub(crate) use claims;
 
-/// The longest time that any claim may take.
+/// The timeout for a test case.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The configuration of an executor that uses these places.
+/// The configuration of an executor with these directories and this parent cgroup.
 pub fn config(root: impl Into<PathBuf>, run: impl Into<PathBuf>, cgroup: &str) -> Config {
     Config {
         root_dir: root.into(),
@@ -73,13 +73,13 @@ impl Bench {
         self.directory.path().join("image")
     }
 
-    /// A request for a container that runs this program with `inside` and these words.
+    /// A request for a container that runs this test binary with `inside` and these arguments.
     pub fn request(&mut self, words: &[&str]) -> ContainerRequest {
         self.made += 1;
         ContainerRequest::new(format!("c{}", self.made), vec![self.image()], inside_words(words))
     }
 
-    /// Asserts that a request with this change is refused, for a reason that has these words.
+    /// Asserts that a request with this change is rejected with a message that contains `words`.
     pub fn refuses(&mut self, change: &dyn Fn(&mut ContainerRequest), words: &str) {
         let mut request = self.request(&["exit", "0"]);
         change(&mut request);
@@ -98,13 +98,13 @@ impl Bench {
         })
     }
 
-    /// Starts this program with `inside` and these words in a new container.
+    /// Starts this test binary with `inside` and these arguments in a new container.
     pub fn begin(&mut self, words: &[&str]) -> String {
         let request = self.request(words);
         self.start(request).unwrap()
     }
 
-    /// Runs a container to its end. Returns the exit code, and everything that it has written.
+    /// Runs a container to completion. Returns its exit code and output.
     pub fn run(&self, request: ContainerRequest) -> (i32, String) {
         let id = self.start(request).unwrap();
         let exit = self.wait(self.executor.wait(&id)).unwrap();
@@ -134,7 +134,7 @@ impl Bench {
         texts.map(|text| String::from_utf8_lossy(&text).into_owned() + "\n").collect()
     }
 
-    /// Waits for a line of the program's output.
+    /// Waits for a line of the container's output.
     pub fn until_said(&self, id: &str, words: &str) {
         let mut logs = self.executor.logs(id, LogQuery { follow: true, ..LogQuery::default() }).unwrap();
         self.wait(async {
@@ -154,8 +154,8 @@ impl Bench {
         }
     }
 
-    /// A time limit in which another program can surely start in the container and write something. It is
-    /// measured, because some machines are emulated.
+    /// A timeout that is long enough for an exec process to start and write output. It is measured, because some test
+    /// machines are emulated.
     pub fn time_to_begin(&self, id: &str) -> Duration {
         let begun = Instant::now();
         let probe = Probe::Exec { args: inside_words(&["exit", "0"]) };

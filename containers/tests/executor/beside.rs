@@ -1,4 +1,4 @@
-//! Tests of other programs in a running container, such as probes.
+//! Tests of exec processes and probes in a running container.
 
 use super::bench::{Bench, Claim, PATIENCE, claims, inside_words, processes, until};
 use rswarm_containers::executor::{Error, Exec, Probe, State, WindowSize};
@@ -56,7 +56,7 @@ pub fn another_program_runs_inside(bench: &mut Bench) {
     assert_eq!((exit.as_ref().unwrap().code, exit.unwrap().timed_out), (137, true));
     let (exit, _) = run(Exec { args: vec!["/nothing".into()], ..exec(&[]) });
     assert!(matches!(exit, Err(Error::Start { code: 127, .. })), "{exit:?}");
-    // A program that still runs beside the first one ends with it.
+    // An exec process that is still running is killed when the main process exits.
     let executor = bench.executor.clone();
     let null = || OwnedFd::from(File::open("/dev/null").unwrap());
     let (hanging, beside) = (exec(&["hang"]), id.clone());
@@ -77,7 +77,7 @@ fn a_probe_tells_healthy_containers_from_unhealthy_ones(bench: &mut Bench) {
     };
     let well = probe(&["speak"]);
     assert!(well.healthy && well.output.starts_with("one\nwrong\ntwo\nxxx"), "{well:?}");
-    // The probe wrote far more. The rest was dropped, so that the probe could end.
+    // The probe wrote far more. The rest was discarded, so that the probe could exit.
     assert_eq!(well.output.len(), 4096);
     assert_eq!(
         probe(&["exit", "3"]),
@@ -115,7 +115,7 @@ fn a_probe_that_hangs_is_killed_with_its_children(bench: &mut Bench) {
     assert!(!ill.healthy && ill.output.contains(&format!("timed out after {limit:?}")), "{ill:?}");
     assert!(ill.output.contains("hatched"), "what it wrote is kept: {ill:?}");
     alone(bench);
-    // A probe that ends by itself leaves no process either.
+    // A probe that exits normally leaves no process behind either.
     let probe = Probe::Exec { args: inside_words(&["brood", "leave"]) };
     let well = bench.wait(bench.executor.probe(&id, &probe, PATIENCE));
     assert!(well.healthy, "{well:?}");
@@ -185,7 +185,7 @@ fn a_program_beside_has_a_terminal_of_the_containers_own(bench: &mut Bench) {
         rustix::termios::tcsetwinsize(&terminal, larger).unwrap();
         terminal.write_all(b"again\n").unwrap();
         until_said("50x120 on /dev/pts/", &mut terminal);
-        // Ctrl-C interrupts the program.
+        // Ctrl-C interrupts the process.
         terminal.write_all(b"\x03").unwrap();
         assert_eq!(bench.wait(execution.wait()).unwrap().code, 130);
     }
@@ -213,7 +213,7 @@ fn a_program_beside_is_signalled_and_listed(bench: &mut Bench) {
 }
 
 fn a_blocked_exec_does_not_delay_other_calls(bench: &mut Bench) {
-    // The container's program stops every other process in the container, over and over.
+    // The main process repeatedly sends SIGSTOP to every other process in the container.
     let id = bench.begin(&["stop-others"]);
     bench.until_said(&id, "ready");
     for _ in 0..3 {
@@ -258,7 +258,7 @@ fn a_paused_container_stands_still_and_can_be_stopped(bench: &mut Bench) {
     pause(&burning).unwrap();
     bench.wait(bench.executor.unpause(&burning)).unwrap();
     until("it goes on", || used() > before);
-    // A paused program receives its stop signal, and can be killed.
+    // A paused container receives its stop signal, and can be killed.
     pause(&obedient).unwrap();
     let exit = bench.wait(bench.executor.stop(&obedient, PATIENCE)).unwrap().unwrap();
     assert_eq!(exit.code, 7);

@@ -1,4 +1,4 @@
-//! Tests of how containers end, and how that is reported.
+//! Tests of how containers exit, and how that is reported.
 
 use super::bench::{Bench, Claim, PATIENCE, claims, signal, until};
 use rswarm_containers::executor::{ContainerRequest, State};
@@ -37,7 +37,7 @@ fn a_willing_program_ends_within_its_grace(bench: &mut Bench) {
     assert!(begun.elapsed() < PATIENCE / 2);
 }
 
-/// Systemd, for one, takes `SIGRTMIN+3` for the request to stop.
+/// For example, systemd uses `SIGRTMIN+3` as its stop signal.
 fn a_real_time_signal_can_stop_a_container(bench: &mut Bench) {
     let mut request = bench.request(&["obey", "37"]);
     request.stop_signal = 37;
@@ -71,7 +71,7 @@ fn the_end_of_a_container_does_not_sync_the_disk(bench: &mut Bench) {
     let State::Running(running) = bench.executor.inspect(&id).unwrap().state else { panic!("it runs") };
     let mounts = fs::read_to_string(format!("/proc/{}/mounts", running.pid)).unwrap();
     let root = mounts.lines().find(|line| line.split(' ').nth(1) == Some("/")).unwrap();
-    // Without this option the kernel syncs the whole file system below when the container's root is unmounted.
+    // Without this option, the kernel syncs the whole underlying file system when the rootfs is unmounted.
     assert!(root.contains("volatile"), "{root}");
 }
 
@@ -202,7 +202,7 @@ fn every_kind_of_end_is_recorded_and_explained(bench: &mut Bench) {
         let exit = bench.wait(bench.executor.wait(what)).unwrap();
         assert_eq!((exit.code, exit.signal), (*code, *signal), "{what}: {exit:?}");
         assert_eq!(rswarm_containers::executor::ending(&exit), *told, "{what}");
-        // Another daemon reports the same end.
+        // A restarted daemon reports the same exit.
         bench.reopen();
         assert_eq!(bench.wait(bench.executor.wait(what)).unwrap(), exit, "{what}");
     }

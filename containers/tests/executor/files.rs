@@ -86,7 +86,7 @@ fn links_in_the_image_do_not_lead_out(bench: &mut Bench) {
     request.workdir = "/data/inner/work".into();
     assert_eq!(bench.run(request).0, 0);
 
-    // A link whose target does not exist inside gets one there, whatever exists outside.
+    // A dangling symlink's target is created inside the container, regardless of what exists on the host.
     let inside = outside.join("z/x");
     let mut request = bench.request(&["write", inside.to_str().unwrap()]);
     request.lower.insert(0, layer.clone());
@@ -100,7 +100,7 @@ fn links_in_the_image_do_not_lead_out(bench: &mut Bench) {
     assert!(matches!(bench.start(request), Err(Error::Start { code: 125, .. })));
 }
 
-/// Images made from whole systems have such links.
+/// Full OS images contain such dangling symlinks.
 fn files_are_mounted_where_an_image_has_links_to_nothing(bench: &mut Bench) {
     let zone = bench.directory.path().join("zone");
     fs::write(&zone, "UTC").unwrap();
@@ -111,7 +111,7 @@ fn files_are_mounted_where_an_image_has_links_to_nothing(bench: &mut Bench) {
     let mut request = bench.request(&[&["open"][..], &paths].concat());
     request.mounts = vec![
         Mount::Bind { source: zone, target: "/etc/localtime".into(), readonly: true },
-        // It covers the place to which the first link leads.
+        // This mount hides the target of the first symlink.
         Mount::Tmpfs { target: "/run".into(), size_bytes: None, mode: 0o755, exec: false, owner: (0, 0) },
     ];
     let output = bench.succeeds(request);
@@ -124,8 +124,8 @@ fn an_image_may_have_a_hundred_layers(bench: &mut Bench) {
     let layers: Vec<PathBuf> =
         (0..100).map(|number| bench.directory.path().join(format!("{number:0>64}"))).collect();
     layers.iter().for_each(|layer| fs::create_dir(layer).unwrap());
-    // Linux before 6.5 keeps the options of a mount in a page. Given one by one, some numbers of layers would fit into
-    // it, and the container's own directory would not.
+    // Before Linux 6.5, mount options are limited to one page. With one option per layer, certain layer counts would
+    // fit, but leave no space for the writable layer.
     let most = 4096 / ("lowerdir+=,".len() + layers[0].as_os_str().len());
     for number in [100, most, most - 1, most - 2] {
         let mut request = bench.request(&["exit", "3"]);
@@ -220,7 +220,7 @@ fn files_are_copied_out_of_containers_and_their_remains(bench: &mut Bench) {
     let link = format!("/data/climb{}", outside.display());
     assert!(copy_out(bench, &id, &link).is_err());
     bench.wait(bench.executor.stop(&id, Duration::ZERO)).unwrap();
-    // After the end of the container, its own files are still there, but not those in memory.
+    // After the container exits, its files are still readable, except those in memory.
     assert_eq!(read(copy_out(bench, &id, "/data/own").unwrap()), "from inside");
     assert!(copy_out(bench, &id, "/bin/inside").is_ok(), "the image is below");
     // Mounted files are still there too, at their place among the others.

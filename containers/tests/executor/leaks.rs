@@ -12,7 +12,7 @@ use std::time::Duration;
 pub const CLAIMS: &[Claim] =
     claims![daemons_killed_at_random_leave_nothing_behind, thirty_starts_leave_nothing,];
 
-/// Makes, starts, stops and removes containers without end, and prints a line for each:
+/// Creates, starts, stops and removes containers in an endless loop, and prints a line for each:
 /// `churn ROOT RUN CGROUP IMAGE SEED`.
 pub fn churn(args: &[String]) -> ExitCode {
     let [root, run, cgroup, image, seed] = args else { panic!("churn ROOT RUN CGROUP IMAGE SEED") };
@@ -21,7 +21,7 @@ pub fn churn(args: &[String]) -> ExitCode {
     runtime.block_on(async {
         let executor = Executor::open(config(root, run, cgroup)).await.unwrap();
         for number in 0.. {
-            // Sometimes removes the containers that an earlier daemon left, as a manager would ask for.
+            // Occasionally remove the containers that a previous daemon left, as a manager would request.
             if random.below(4) == 0 {
                 for container in executor.list() {
                     executor.remove(&container.id).await.unwrap();
@@ -55,7 +55,7 @@ impl Random {
     }
 }
 
-/// `LEAKS=10000` sets the number of starts, and `SEED=7` selects others.
+/// `LEAKS=10000` sets the number of starts, and `SEED=7` sets the random seed.
 fn daemons_killed_at_random_leave_nothing_behind(bench: &mut Bench) {
     let setting =
         |name: &str, usual: u64| std::env::var(name).map_or(usual, |text| text.parse().expect("a number"));
@@ -111,7 +111,7 @@ fn daemons_killed_at_random_leave_nothing_behind(bench: &mut Bench) {
         assert_eq!(children.map(|entry| entry.unwrap().file_name()).collect::<Vec<_>>(), ["shims"]);
     }
     until("descriptors are closed", || state().0 <= before.0);
-    // After every claim, the test also checks for mounts, cgroups, processes and directories.
+    // After every test case, the harness also checks for leaked mounts, cgroups, processes and directories.
 }
 
 fn thirty_starts_leave_nothing(bench: &mut Bench) {

@@ -1,4 +1,4 @@
-//! Tests of control groups: the limits of containers, and changes to them.
+//! Tests of cgroups: container resource limits, and updates to them.
 
 use super::bench::{Bench, Claim, claims};
 use super::beside::another_program_runs_inside;
@@ -64,7 +64,7 @@ fn cpu_is_limited_and_updated(bench: &mut Bench) {
     bench.wait(async {
         loop {
             let usage = bench.executor.stats(&id).await.unwrap();
-            // The kernel counts memory in batches of pages, so a program that has just started may show none.
+            // The kernel charges memory in batches of pages, so a process that has just started may show none.
             if usage.throttled_periods > 0 && usage.cpu_ns > 0 && usage.memory_bytes > 0 {
                 assert_eq!(usage.memory_limit_bytes, Some(64 << 20));
                 assert_eq!(usage.pids, 1, "{usage:?}");
@@ -72,7 +72,7 @@ fn cpu_is_limited_and_updated(bench: &mut Bench) {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        // Without the shim, the same is found.
+        // Reading the cgroup directly, without the shim, gives the same result.
         let (usage, _) = bench.executor.measure(true).await[&id];
         assert!(usage.periods > 0 && usage.throttled_ns > 0, "{usage:?}");
         assert!(usage.charged_bytes >= usage.memory_bytes && usage.memory_bytes > 0, "{usage:?}");
@@ -94,7 +94,7 @@ fn files_for_measurements_are_open_until_a_container_ends(bench: &mut Bench) {
     let open = || {
         let files = fs::read_dir("/proc/self/fd").unwrap().flatten();
         let paths = files.filter_map(|file| fs::read_link(file.path()).ok());
-        // The name of its control group begins with its id.
+        // The cgroup's name starts with the container ID.
         paths.filter(|path| path.to_string_lossy().contains(&format!("/{id}-"))).count()
     };
     let measure = || bench.wait(bench.executor.measure(true));
@@ -109,8 +109,7 @@ fn files_for_measurements_are_open_until_a_container_ends(bench: &mut Bench) {
     assert_eq!(open(), 0, "the files of an ended container are not opened again");
 }
 
-/// On a machine with both versions, the unified hierarchy has no controllers, so everything but limits can be
-/// tested.
+/// On a hybrid host, the unified hierarchy has no controllers, so everything except limits can be tested.
 fn a_unified_hierarchy_serves_as_well(bench: &mut Bench) {
     let unified = Path::new("/sys/fs/cgroup/unified");
     if !unified.join("cgroup.procs").exists() {
@@ -165,7 +164,7 @@ fn limits_are_changed_while_it_runs(bench: &mut Bench) {
     }
     update(Limits { memory_bytes: Some(64 << 20), swap_bytes: 32 << 20, ..Limits::default() }).unwrap();
     assert_eq!(limit(), Some(64 << 20));
-    // A limit below the memory in use would kill the program, so it is refused, and nothing changes.
+    // A limit below the current memory usage would kill the process, so it is rejected and nothing changes.
     let refused = update(Limits { memory_bytes: Some(16 << 20), ..Limits::default() }).unwrap_err();
     assert!(refused.to_string().contains("memory usage exceeds 16 MiB"), "{refused}");
     assert_eq!(limit(), Some(64 << 20));
@@ -287,7 +286,7 @@ fn the_limits_that_were_asked_for_last_hold(bench: &mut Bench) {
     let limits = |mebibytes: u64| Limits { memory_bytes: Some(mebibytes << 20), ..Limits::default() };
     bench.wait(async {
         for round in 0..20 {
-            // An update whose caller has given up may still be in progress when the next begins.
+            // A canceled update may still be in progress when the next one starts.
             let given_up = bench.executor.update(&id, limits(100 + round));
             let _ = tokio::time::timeout(Duration::from_micros(50 * round), given_up).await;
             let (_, last) = tokio::join!(

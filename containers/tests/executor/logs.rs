@@ -114,7 +114,7 @@ fn a_full_disk_of_logs_does_not_block_containers(bench: &mut Bench) {
         let ends: Vec<_> = ids.iter().map(|id| bench.wait(executor.wait(id)).unwrap()).collect();
         assert_eq!(ends.iter().map(|exit| exit.code).collect::<Vec<_>>(), [0, 0, 4]);
         assert!(ends[0].log_dropped_bytes > 0, "{ends:?}");
-        // The exit codes are on disk all the same, for the next daemon.
+        // The exit codes are still persisted for the next daemon.
         let next = bench.wait(Executor::open(config)).unwrap();
         let known = ids.iter().map(|id| bench.wait(next.wait(id)).unwrap().code);
         assert_eq!(known.collect::<Vec<_>>(), [0, 0, 4]);
@@ -151,7 +151,7 @@ fn a_log_may_be_kept_nowhere_or_in_the_journal(bench: &mut Bench) {
         Err(Error::Invalid { reason, .. }) => assert!(reason.contains("no journal at"), "{reason}"),
         other => panic!("{other:?}"),
     }
-    // The test takes the place of the machine's journal.
+    // The test stands in for journald.
     let made = ["/run/systemd", "/run/systemd/journal"].map(|path| (path, fs::create_dir(path).is_ok()));
     let journal = std::os::unix::net::UnixDatagram::bind(socket).unwrap();
     journal.set_read_timeout(Some(PATIENCE)).unwrap();

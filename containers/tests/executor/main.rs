@@ -1,5 +1,5 @@
-//! Tests with real containers. This program, which is linked statically, is their image: the executor's claims
-//! are checked from inside and from outside. Without root, the tests are skipped with a message.
+//! Tests with real containers. This statically linked test binary is also their image, so the executor's behavior
+//! is checked from both inside and outside. Without root, the tests are skipped with a message.
 
 mod adoption;
 mod bench;
@@ -21,11 +21,11 @@ use bench::{Bench, Claim, PATIENCE, claims};
 use std::process::ExitCode;
 use std::time::Instant;
 
-/// Claims that depend on the kernel and on its control groups.
+/// The test cases that depend on the kernel and its cgroups.
 const ON_ANOTHER_KERNEL: [&[Claim]; 6] =
     [ends::CLAIMS, limits::CLAIMS, profile::CLAIMS, files::CLAIMS, memory_files::CLAIMS, users::CLAIMS];
 
-/// All claims, in the order in which they run.
+/// All test cases, in execution order.
 const THEMES: [&[Claim]; 14] = [
     starts::CLAIMS,
     ends::CLAIMS,
@@ -94,7 +94,7 @@ fn hold(claims: impl Iterator<Item = &'static Claim>) -> ExitCode {
     if failed > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-/// Repeats the claims in a machine with another kernel: those that depend on it, or with `--ignored` all.
+/// Reruns the kernel-dependent test cases, or all with `--ignored`, in a VM with another kernel.
 fn all_this_holds_on_another_kernel_with_a_unified_hierarchy(_: &mut Bench) {
     let kernel = match rswarm_chaos::vm::Kernel::without_networks() {
         Ok(kernel) => kernel,

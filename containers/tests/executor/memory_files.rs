@@ -29,12 +29,12 @@ fn file(text: &str) -> MemoryFile {
     }
 }
 
-/// The path at which this machine sees a file of a running container.
+/// The host path of a file in a running container.
 fn inside(bench: &Bench, id: &str, path: &str) -> PathBuf {
     format!("/proc/{}/root{path}", bench.pid(id)).into()
 }
 
-/// The files under `directory` that have these words.
+/// Collects the files under `directory` that contain `words`.
 fn holders(directory: PathBuf, words: &[u8], found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
         let kind = entry.file_type().unwrap();
@@ -62,7 +62,7 @@ fn a_secret_has_its_owner_and_mode_and_is_nowhere_on_the_disk(bench: &mut Bench)
     holders(bench.config.root_dir.clone(), b"hunter2-hunter2", &mut holding);
     assert!(holding.is_empty(), "{holding:?}");
 
-    // The file is there as long as its container runs, whichever daemon watches that.
+    // The file exists for as long as its container runs, even across daemon restarts.
     let memory = bench.config.run_dir.join(".memory");
     bench.reopen();
     assert!(memory.exists());
@@ -87,7 +87,7 @@ fn a_changed_file_is_whole_and_its_container_gets_the_signal(bench: &mut Bench) 
     let mut first = [0; 1];
     held.read_exact(&mut first).unwrap();
 
-    // A new daemon changes files, too.
+    // A restarted daemon can update files too.
     bench.reopen();
     let change = |bench: &Bench, text: &str, signal| {
         let changed = MemoryFile { signal, ..file(text) };
@@ -102,7 +102,7 @@ fn a_changed_file_is_whole_and_its_container_gets_the_signal(bench: &mut Bench) 
         eprintln!("this kernel cannot replace a mount: the old one stays beneath the new");
     }
 
-    // Content that has not changed is nothing to tell.
+    // Unchanged content triggers no signal.
     change(bench, "new and longer", Some(9));
     change(bench, "newest", Some(1));
     assert_eq!(bench.wait(bench.executor.wait(&id)).unwrap().code, 7);

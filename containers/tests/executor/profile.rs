@@ -1,4 +1,4 @@
-//! Tests of a container's rights, its user and its settings.
+//! Tests of a container's privileges, user and options.
 
 use super::bench::{Bench, Claim, claims};
 use rswarm_containers::executor::{Error, Traffic};
@@ -37,7 +37,7 @@ fn the_default_profile_holds_inside(bench: &mut Bench) {
     let output = bench.succeeds(request);
     let has =
         |line: &str| assert!(output.lines().any(|found| found == line), "{line:?} is missing from\n{output}");
-    // Docker's, but for MKNOD where nothing restricts the use of devices.
+    // Docker's default capabilities, without `MKNOD` if device access is unrestricted.
     let capabilities = if restricts_devices() { "00000000a80425fb" } else { "00000000a00425fb" };
     for set in ["CapPrm", "CapEff", "CapBnd"] {
         has(&format!("{set}: {capabilities}"));
@@ -112,7 +112,7 @@ fn a_users_policy_replaces_the_default_one(bench: &mut Bench) {
     bench.refuses(&|request| request.profile.seccomp = policy(unknown), "unknown action `SCMP_ACT_MAYBE`");
 }
 
-/// Writes a program for i386 that prints `32` and ends with code 7.
+/// Writes an i386 binary that prints `32` and exits with code 7.
 fn write_old_program(path: &Path) {
     const AT: u32 = 0x1_0000;
     const HEADERS: u32 = 84;
@@ -146,7 +146,7 @@ fn a_32_bit_program_runs(bench: &mut Bench) {
 fn a_program_whose_file_asks_for_a_capability_runs(bench: &mut Bench) {
     let path = bench.image().join("bin/ping");
     fs::copy(bench.image().join("bin/inside"), &path).unwrap();
-    // Version 2, in effect; then the permitted and the inheritable set, the low words first.
+    // Revision 2 with the effective flag, then the permitted and inheritable sets, low words first.
     let net_raw = [0x0200_0001_u32, 1 << 13, 0, 0, 0].map(u32::to_le_bytes).concat();
     let flags = rustix::fs::XattrFlags::empty();
     if let Err(error) = rustix::fs::setxattr(&path, "security.capability", &net_raw, flags) {
@@ -187,7 +187,7 @@ fn a_network_namespace_is_joined(bench: &mut Bench) {
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
         let path = format!("/proc/{}/task/{}/ns/net", std::process::id(), nix::unistd::gettid());
         made.send(PathBuf::from(path)).unwrap();
-        // The thread ends when the sender is dropped.
+        // The thread exits when the sender is dropped.
         let _ = wait.recv();
     });
     let path = namespace.recv().unwrap();
@@ -329,7 +329,7 @@ fn annotations_are_in_the_specification(bench: &mut Bench) {
 }
 
 fn a_device_gives_only_the_requested_access(bench: &mut Bench) {
-    // Under other names than those of the devices that every container has.
+    // Use names that differ from those of the default devices.
     let device = |source: &str, target: &str, access: &str| Device {
         source: source.into(),
         target: target.into(),

@@ -1,4 +1,4 @@
-//! Tests of containers that another OCI runtime makes from the same requests. They must look the same from
+//! Tests of containers that an external OCI runtime creates from the same requests. They must look the same from
 //! inside and outside, except for the differences listed here with their reasons.
 
 use super::bench::{self, Bench, Claim, claims};
@@ -148,7 +148,7 @@ fn a_container_looks_the_same_inside_as_one_of_runc(bench: &mut Bench) {
     println!("    {} of {} differences that are meant were met", met.len(), MEANT.len());
 }
 
-/// The lines that programs print in containers with these settings.
+/// The output of the test commands in containers with these settings.
 fn seen(bench: &mut Bench) -> Vec<(String, BTreeSet<String>)> {
     let host: BTreeSet<String> = fs::read_dir("/proc/self/ns")
         .unwrap()
@@ -182,8 +182,7 @@ fn ends_are_reported_as_for_a_container_of_runc(bench: &mut Bench) {
         for (ours, theirs) in ours.iter().zip(&theirs) {
             assert_eq!(ours, theirs);
         }
-        // `runc` reports success before it executes the program, so a file that is not a program only leads to
-        // a bad exit code.
+        // `runc` reports success before `execve`, so an invalid executable only causes a nonzero exit code.
         let mut request = bench.request(&[]);
         request.args = vec!["/bin/garbage".into()];
         let exit = bench.run(request).0;
@@ -191,7 +190,7 @@ fn ends_are_reported_as_for_a_container_of_runc(bench: &mut Bench) {
     }
 }
 
-/// The ways in which containers end: exit code, signal, and whether memory ran out.
+/// The ways in which containers exit: exit code, signal, and whether they were OOM-killed.
 fn told(bench: &mut Bench) -> Vec<(&'static str, i32, Option<i32>, bool)> {
     type Act = fn(&Bench, &str);
     let limited = bench.executor.limits_unenforced().is_none();
@@ -242,7 +241,7 @@ fn told(bench: &mut Bench) -> Vec<(&'static str, i32, Option<i32>, bool)> {
     found
 }
 
-/// Repeats the claims about the life of containers, and about programs and streams in them, with `runc`.
+/// Reruns the lifecycle, exec and stream test cases with `runc`.
 fn claims_about_containers_hold_for_runc_too(bench: &mut Bench) {
     if !by_runc(bench) {
         return;
@@ -261,7 +260,7 @@ fn claims_about_containers_hold_for_runc_too(bench: &mut Bench) {
     }
 }
 
-/// Claims that do not apply to `runc`'s containers, with the reasons.
+/// The test cases that do not apply to `runc`, with the reasons.
 const NOT_OF_RUNC: &[(&str, &str)] = &[(
     "every_kind_of_end_is_recorded_and_explained",
     "it needs an init of ours, and runc has its own words; the codes are compared above",

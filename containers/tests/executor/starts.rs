@@ -131,7 +131,7 @@ fn an_init_reaps_and_passes_signals_on(bench: &mut Bench) {
     assert!(bench.output(&id).contains("my parent is rswarm-init, none is dead"), "{}", bench.output(&id));
     let exit = bench.wait(bench.executor.stop(&id, PATIENCE)).unwrap().unwrap();
     assert_eq!((exit.code, exit.signal), (7, None));
-    // Process 1 has no more rights than the program, and does not reveal paths of the machine.
+    // PID 1 has no more privileges than the main process, and does not reveal host paths.
     let mut request = bench.request(&["hang"]);
     (request.init, request.user) = (true, "web".into());
     let id = bench.start(request).unwrap();
@@ -162,7 +162,7 @@ fn the_shim_is_sealed_and_small(bench: &mut Bench) {
     let rollup = fs::read_to_string(format!("/proc/{}/smaps_rollup", running.shim_pid)).unwrap();
     let private: u64 = rollup
         .lines()
-        // The program file is in memory too, but only once for all shims.
+        // The binary is in memory too, but all shims share it.
         .filter(|line| line.starts_with("Anonymous:"))
         .map(|line| line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap())
         .sum();

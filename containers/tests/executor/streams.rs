@@ -59,7 +59,7 @@ fn attached_clients_write_to_standard_input(bench: &mut Bench) {
 
 fn a_containers_own_terminal_is_attached_to(bench: &mut Bench) {
     let mut request = bench.request(&["terminal"]);
-    // Another runtime does not use rswarm's init, and a program that is process 1 ignores the interrupt key.
+    // External runtimes do not use rswarm's init, and a process that is PID 1 ignores Ctrl-C.
     let init = bench.config.runtime.is_none();
     (request.tty, request.init) = (true, init);
     let id = bench.start(request).unwrap();
@@ -77,7 +77,7 @@ fn a_containers_own_terminal_is_attached_to(bench: &mut Bench) {
         assert!(count > 0, "it has ended");
         heard.extend_from_slice(&buffer[..count]);
     }
-    // The interrupt key reaches the program.
+    // Ctrl-C reaches the process.
     terminal.write_all(b"\x03").unwrap();
     let end = match init {
         true => (130, None),
@@ -110,7 +110,7 @@ fn a_slow_client_is_disconnected(bench: &mut Bench) {
 }
 
 fn an_awaited_client_gets_all_output_and_slows_the_container_down(bench: &mut Bench) {
-    // More than all pipes on the way, and the log, can hold.
+    // More output than the pipe buffers and the log can hold.
     let mut request = bench.request(&["count", "200000"]);
     request.log = LogOptions { file_bytes_max: 64 << 10, files_max: 1, ..LogOptions::default() };
     request.profile.awaits_listener = true;

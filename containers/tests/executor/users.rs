@@ -1,5 +1,5 @@
-//! Tests of containers with their own range of user ids: root inside has no rights outside, and files keep the
-//! ids that they have inside.
+//! Tests of containers with a user namespace: root in the container has no privileges on the host, and files on disk
+//! keep their container IDs.
 
 use super::bench::{Bench, Claim, PATIENCE, claims, inside_words};
 use rswarm_containers::executor::{Error, Exec, Mount, State};
@@ -34,7 +34,7 @@ pub fn cannot(bench: &mut Bench) -> bool {
     }
 }
 
-/// A line of `/proc/PID/status`, with the ids of the machine.
+/// A line of `/proc/PID/status`, with host IDs.
 fn status(bench: &Bench, id: &str, name: &str) -> String {
     let text = fs::read_to_string(format!("/proc/{}/status", bench.pid(id))).unwrap();
     let line = text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
@@ -67,7 +67,7 @@ fn root_in_a_user_namespace_has_no_rights_outside(bench: &mut Bench) {
         assert_eq!(status(bench, &id, "Gid:"), format!("{gid} {gid} {gid} {gid}"));
         let groups = if user.is_empty() { String::new() } else { format!("{}", base + 40) };
         assert_eq!(status(bench, &id, "Groups:"), groups);
-        // Another program in the container has no more rights, whichever user it runs as.
+        // An exec process has no additional privileges, whichever user it runs as.
         let who = |user: &str| {
             let (mut reader, writer) = std::io::pipe().unwrap();
             let null = || OwnedFd::from(File::open("/dev/null").unwrap());
@@ -108,8 +108,7 @@ fn files_keep_the_numbers_that_users_have_inside(bench: &mut Bench) {
         target: target.into(),
         readonly: false,
     };
-    // Files that one container writes are read by the next, whether it has its own user ids or those of the
-    // machine.
+    // Each container can read the files of the previous one, with or without a user namespace.
     for (number, userns) in [(1, Userns::Auto), (2, Userns::Host), (3, Userns::Auto)] {
         let mut request = bench.request(&["owners", &number.to_string()]);
         request.profile.userns = userns;
@@ -152,7 +151,7 @@ fn files_keep_the_numbers_that_users_have_inside(bench: &mut Bench) {
         }
     }
     assert!(!bench.image().join("data/made").exists());
-    // A mount whose ids cannot be mapped is refused, instead of being shown with wrong owners.
+    // A mount that cannot be ID-mapped is rejected, instead of showing the wrong owners.
     let mut request = bench.request(&["exit", "0"]);
     request.profile.userns = Userns::Auto;
     request.mounts = vec![mount(Path::new("/proc/self/fdinfo"), "/mapped")];
@@ -239,7 +238,7 @@ fn files_are_copied_as_its_own_users_have_them(bench: &mut Bench) {
     let mine = from.path().join("mine");
     fs::write(&mine, "").unwrap();
     assert_eq!(owner(&mine), (0, 0));
-    // Copies files out again, while the container runs and after its end.
+    // Copy files back out, both while the container runs and after it exits.
     let back = |root: &files::Root| {
         let target = files::Target { name: Some("back".into()), archive: true, ..files::Target::default() };
         files::unpack(&here, Path::new("/"), &target, &archive(root, "/data/kept")[..]).unwrap();
@@ -264,7 +263,7 @@ fn two_containers_never_share_a_range_of_user_ids(bench: &mut Bench) {
         })
         .collect();
     let mut firsts: Vec<u32> = ids.iter().map(|id| first(bench, id)).collect();
-    // Another daemon knows which container has which range.
+    // A restarted daemon knows which container has which range.
     bench.reopen();
     let mut request = bench.request(&["hang"]);
     request.profile.userns = Userns::Auto;

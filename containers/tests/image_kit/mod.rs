@@ -47,7 +47,7 @@ impl Layer {
         self
     }
 
-    /// An entry whose header claims this size, whatever the data's.
+    /// Adds an entry whose header declares `size`, regardless of the data's length.
     pub fn sized(self, kind: EntryType, path: &str, size: u64, data: &[u8]) -> Self {
         let mut header = Self::header(kind, path, 0o644);
         header.set_size(size);
@@ -221,7 +221,7 @@ impl Place {
         fs::read_dir(self.directory.path().join("store").join(part)).unwrap().count()
     }
 
-    /// Asserts that nothing was written beside the store, and that it contains no partial files.
+    /// Asserts that nothing was written outside the store, and that it contains no partial files.
     pub fn assert_tidy(&self, what: &str) {
         let beside: Vec<_> =
             fs::read_dir(&self.directory).unwrap().map(|entry| entry.unwrap().file_name()).collect();

@@ -1,5 +1,5 @@
-//! A simple registry: the contents of its paths, its access control, and its faults. It answers one request
-//! per connection.
+//! A mock registry with configurable content, access control and fault injection. It serves one request per
+//! connection.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, Read, Write};
@@ -18,7 +18,7 @@ pub enum Fault {
     Cut(usize),
     /// After this many bytes nothing more is sent, but the connection stays open.
     Stall(usize),
-    /// The answer has this status instead.
+    /// The response has this status instead.
     Status(u16),
 }
 
@@ -34,24 +34,24 @@ pub enum Door {
     Bearer(String),
 }
 
-/// The contents and the behaviour of the registry.
+/// The contents and the behavior of the registry.
 #[derive(Default)]
 pub struct Shelves {
     /// Media type and bytes by path.
     pub content: BTreeMap<String, (String, Vec<u8>)>,
-    /// The faults of the next answers for a path, in order.
+    /// The faults to inject into the next responses for a path, in order.
     pub faults: BTreeMap<String, Vec<Fault>>,
     /// The access control.
     pub door: Door,
-    /// The registry's habits beside the protocol.
+    /// The registry's deviations from the protocol.
     pub habits: Habits,
     /// Requests for a range get the whole blob.
     pub no_ranges: bool,
-    /// The `Location` of a redirect that requests for a path get.
+    /// Redirects: the `Location` for each path.
     pub moved: BTreeMap<String, String>,
-    /// The bytes per second that all connections share; `None` is no limit.
+    /// The bandwidth that all connections share, in bytes per second; `None` means unlimited.
     pub line: Option<u64>,
-    /// The time until which this line is busy.
+    /// The time until which the simulated link is busy.
     pub busy: Option<Instant>,
     /// Method, path and range of each request, in order.
     pub seen: Vec<String>,
@@ -59,17 +59,17 @@ pub struct Shelves {
     pub shown: Vec<Option<String>>,
 }
 
-/// The bytes that are sent in one piece.
+/// The chunk size for response bodies, in bytes.
 const PART: usize = 256 * 1024;
 
 /// The token of `Door::Bearer`.
 const TOKEN: &str = "opensesame";
 
-/// A registry on loopback, which runs until the test's process ends.
+/// A registry on loopback, which runs until the test process exits.
 pub struct Registry {
     pub address: SocketAddr,
     pub shelves: Arc<Mutex<Shelves>>,
-    /// The certificate (PEM) of the authority that signed the registry's, if it uses TLS.
+    /// The CA certificate (PEM) that signed the registry's certificate, if it uses TLS.
     pub root: Option<String>,
 }
 
@@ -90,7 +90,7 @@ impl Registry {
         Self::show(&own, &own_key, root.pem())
     }
 
-    /// Starts a registry with TLS whose certificate is its own authority, as the registry's manual makes it.
+    /// Starts a TLS registry with a self-signed CA certificate, as the Docker registry documentation describes.
     pub fn start_self_signed(name: &str, not_after: i32) -> Self {
         let mut params = rcgen::CertificateParams::new(vec![name.into()]).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -139,7 +139,7 @@ impl Registry {
         format!("{}://{}", if self.root.is_some() { "https" } else { "http" }, self.address)
     }
 
-    /// Offers an image at `name:tag`, and returns the digest of its manifest and of its layers' blobs.
+    /// Publishes an image as `name:tag`, and returns the digests of its manifest and its layer blobs.
     pub fn offer(&self, name: &str, tag: &str, layers: &[Vec<u8>]) -> (Digest, Vec<Digest>) {
         let (manifest, blobs) = oci_blobs(layers, gzip);
         let digest = Digest::of(&manifest);
@@ -166,7 +166,7 @@ impl Registry {
         self.shelves.lock().unwrap().seen.iter().filter(|line| line.contains(part)).cloned().collect()
     }
 
-    /// Sets the faults of the next answers for a path.
+    /// Sets the faults to inject into the next responses for a path.
     pub fn spoil(&self, path: &str, faults: &[Fault]) {
         self.shelves.lock().unwrap().faults.insert(path.to_owned(), faults.to_vec());
     }
@@ -258,14 +258,14 @@ fn answer<S: Read + Write>(stream: S, base: &str, shelves: &Mutex<Shelves>) -> i
     }
     stream.flush()?;
     if matches!(fault, Some(Fault::Stall(_))) {
-        // Longer than any test waits; the process ends before.
+        // Longer than any test waits; the process exits first.
         std::thread::sleep(Duration::from_secs(600));
     }
     Ok(())
 }
 
 impl Shelves {
-    /// Adds bytes to the line, and returns the time at which they are sent.
+    /// Queues bytes on the simulated link, and returns the time at which they are sent.
     fn occupy(&mut self, bytes: usize) -> Instant {
         let now = Instant::now();
         let Some(rate) = self.line else { return now };

@@ -1,4 +1,4 @@
-//! Archives and layers as other programs write them: within the rules, or a little beside them.
+//! Archives and layers as other tools write them, including slightly nonconforming ones.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -8,7 +8,7 @@ use rswarm_containers::image::{Digest, Limits, Reference};
 use serde_json::{Value, json};
 use tar::EntryType;
 
-/// An OCI archive whose index has these entries beside that of an image, which has this `ref.name`.
+/// An OCI archive whose index has an image with this `ref.name`, plus the entries in `others`.
 fn archive_beside(name: &str, others: &[Value], more: Vec<(String, Vec<u8>)>) -> Vec<u8> {
     let (manifest, blobs) = oci_blobs(&[Layer::new().file("a", "").end()], gzip);
     let mut entries = others.to_vec();

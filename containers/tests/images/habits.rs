@@ -1,4 +1,4 @@
-//! Registries with habits of their own: within the protocol, or a little beside it.
+//! Registries with quirks, including slight protocol violations.
 
 use std::fs;
 use std::process::Command;
@@ -26,7 +26,7 @@ fn settings(registry: &Registry, directory: &tempfile::TempDir) -> Registries {
     Registries { roots: roots.into_iter().collect(), credentials: Some(credentials), ..Registries::default() }
 }
 
-/// Pushes an image to a registry that wants a token, and pulls it again.
+/// Pushes an image to a registry that requires a token, and pulls it again.
 fn round_trip(registry: &Registry, habits: Habits) -> Result<(), Error> {
     registry.guard(Door::Bearer("Basic dTpw".into()));
     registry.shelves.lock().unwrap().habits = habits;
@@ -71,7 +71,7 @@ fn a_registry_may_not_know_the_method_head() {
 
 #[test]
 fn a_registry_behind_a_proxy_may_forget_its_tls_and_passwords_stay_encrypted() {
-    // The registry understands TLS only, so a request in the clear would fail.
+    // The registry only accepts TLS, so a plaintext request would fail.
     round_trip(&Registry::start_tls(), Habits { forgets_tls: true, ..Habits::default() }).unwrap();
 }
 
@@ -114,7 +114,7 @@ fn a_self_signed_certificate_is_its_own_authority_but_not_for_other_names_or_dat
             }
         }
     }
-    // Another registry's certificate proves nothing.
+    // Trusting another registry's certificate does not validate this one.
     let (registry, other) =
         (Registry::start_self_signed("127.0.0.1", 4000), Registry::start_self_signed("127.0.0.1", 4000));
     let directory = tempfile::tempdir().unwrap();
@@ -129,7 +129,7 @@ fn a_self_signed_certificate_is_its_own_authority_but_not_for_other_names_or_dat
 #[test]
 fn a_self_signed_certificate_may_be_among_those_of_the_machine() {
     const HOST: &str = "RSWARM_TEST_TRUSTED";
-    // A process reads the machine's certificates once, so the client is a process of its own.
+    // A process reads the system trust store only once, so the client runs in a separate process.
     if let Ok(host) = std::env::var(HOST) {
         let registries = Registries { secure: [host.clone()].into(), ..Registries::default() };
         pull_with(&Place::new(), &format!("{host}/x:1").parse().unwrap(), &registries, |_| {}).unwrap();

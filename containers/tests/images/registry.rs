@@ -46,7 +46,7 @@ fn a_registry_with_tokens_over_tls_is_understood() {
     registry.guard(Door::Bearer("Basic dTpw".into()));
     let reference = registry.reference("x:1");
 
-    // A client without the certificate of the registry's authority does not send any request.
+    // A client that does not trust the registry's CA sends no request.
     let distrusting = Registries { insecure: Vec::new(), ..trusting(&registry, &directory) };
     let stranger = Registry::start_tls();
     let other = Registries {
@@ -116,7 +116,7 @@ fn credential_helpers_are_asked() {
     fs::write(&helper, script).unwrap();
     fs::set_permissions(&helper, fs::Permissions::from_mode(0o755)).unwrap();
     let config = directory.path().join("config.json");
-    // The search path belongs to the process, so the helper runs in a process of its own.
+    // `PATH` is process-wide, so the credential helper is tested in a separate process.
     let child = std::env::var_os("RSWARM_TEST_HELPER");
     if child.is_none() {
         for (settings, works) in [
@@ -153,7 +153,7 @@ fn a_blob_that_breaks_off_again_and_again_arrives_by_parts() {
         let path = format!("/v2/x/blobs/{}", blobs[0]);
         registry.shelves.lock().unwrap().no_ranges = no_ranges;
         let length = registry.shelves.lock().unwrap().content[&path].1.len();
-        // There are more faults than fruitless attempts allowed, but each attempt gets more of the blob.
+        // There are more faults than allowed retries, but each attempt makes progress.
         let cuts: Vec<Fault> =
             (1..=6).map(|n| Fault::Cut(if no_ranges { n * 1000 } else { length / 10 })).collect();
         registry.spoil(&path, &cuts);
@@ -508,7 +508,7 @@ fn a_registry_that_expects_tls_is_recognised_by_the_words_of_its_web_server() {
                 write!(stream, "{head}\r\nContent-Length: {}\r\n\r\n{words}", words.len()).unwrap();
             }
         });
-        // A registry on loopback is asked by plain HTTP.
+        // A registry on loopback is accessed over plain HTTP.
         let error = pull_with(&Place::new(), &reference, &Registries::default(), |_| {}).unwrap_err();
         assert!(error.to_string().contains("requires TLS"), "{error}");
     }
@@ -516,7 +516,7 @@ fn a_registry_that_expects_tls_is_recognised_by_the_words_of_its_web_server() {
 
 #[test]
 fn a_registry_without_tls_is_distinguished_from_a_broken_one() {
-    // The answer of many web servers to a TLS handshake.
+    // Many plain HTTP servers respond to a TLS handshake like this.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let host = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || {

@@ -349,7 +349,7 @@ fn overlayfs_shows_the_merged_layers() {
     let merged = target.clone();
     let userxattr = if place.store.userxattr() { ",userxattr" } else { "" };
     let options = format!("lowerdir={}{userxattr}", lowerdir.join(":"));
-    // The mount namespace belongs to this thread. It ends with the thread, and the mount with it.
+    // The mount namespace belongs to this thread, so the mount disappears when the thread exits.
     let looked = std::thread::spawn(move || {
         use nix::mount::{MsFlags, mount};
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
@@ -565,7 +565,7 @@ fn a_full_disk_is_distinguished_from_a_bad_image_and_leaves_nothing() {
     }
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().to_path_buf();
-    // The small file system is in this thread's own mount namespace, and ends with it.
+    // The small file system is in this thread's mount namespace, and disappears when the thread exits.
     let filled = std::thread::spawn(move || {
         use nix::mount::{MsFlags, mount};
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();

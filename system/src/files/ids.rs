@@ -31,8 +31,8 @@ impl Ids {
         }
     }
 
-    /// Makes this thread create files as the container's root, while it keeps its capabilities. The thread
-    /// must end afterwards.
+    /// Makes this thread create files as the container's root user, while keeping its capabilities. The thread must
+    /// exit afterward.
     pub(super) fn make_as_root(self) -> io::Result<()> {
         setfsgid(Gid::from_raw(self.first));
         // Changing the id removes the file capabilities from the effective set; they are restored below.

@@ -25,7 +25,7 @@ pub struct Root {
 }
 
 impl Root {
-    /// The same root, whose files belong to a range of the machine's ids.
+    /// Sets the range of host IDs that owns the files under this root.
     #[must_use]
     pub fn with_ids(self, ids: Option<Ids>) -> Self {
         Self { ids, ..self }

@@ -10,9 +10,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use tar::{Builder, EntryType, Header};
 
-/// Writes the file or directory at `path` beneath `root`, with its contents, as an archive whose entries
-/// begin with the last name of the path. With `follow`, a link at the end of the path is followed. Sockets
-/// are left out.
+/// Archives the file or directory at `path` beneath `root`, recursively. Entry names start with the path's last
+/// component. With `follow`, a symlink in that component is followed. Sockets are skipped.
 ///
 /// # Errors
 /// If `path` does not exist, or something cannot be read or written.
@@ -20,7 +19,7 @@ pub fn pack(root: &Root, path: &Path, follow: bool, out: impl Write) -> io::Resu
     pack_as(root, path, path.file_name().map_or(Path::new("."), Path::new), follow, out)
 }
 
-/// The same, with entries that begin with `name`.
+/// Like [`pack`], but entry names start with `name`.
 pub fn pack_as(root: &Root, path: &Path, name: &Path, follow: bool, out: impl Write) -> io::Result<()> {
     let flags = if follow { OFlags::empty() } else { OFlags::NOFOLLOW };
     let found = find(&root.directory, path, flags).map_err(|error| {

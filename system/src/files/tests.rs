@@ -118,7 +118,7 @@ fn neither_links_nor_names_lead_out_of_the_root() {
     let mut bytes = Vec::new();
     let root = directory(to.path()).unwrap().into();
     assert!(pack(&root, Path::new("/out/secret"), true, &mut bytes).is_err());
-    // A link at the place of a file is replaced, not followed.
+    // A symlink at a file's destination is replaced, not followed.
     symlink(outside.path().join("secret"), to.path().join("in/x")).unwrap();
     put(to.path(), "/in", &named("x"), &archive("x")).unwrap();
     assert_eq!(fs::read_to_string(outside.path().join("secret")).unwrap(), "secret");

@@ -18,7 +18,7 @@ use std::path::Path;
 #[derive(Clone, Debug, Default)]
 pub struct Target {
     /// The archive contains a single file or directory, which gets this name if the path is a directory.
-    /// None: the archive is unpacked into the directory at the path.
+    /// If `None`, the archive is unpacked into the directory at the path.
     pub name: Option<OsString>,
     /// Only the contents of the archive's directory are unpacked, without the directory itself.
     pub contents: bool,
@@ -28,8 +28,8 @@ pub struct Target {
     pub replace: bool,
 }
 
-/// Unpacks an archive at `path` beneath `root`, as `cp` would: into an existing directory, or under the last
-/// name of the path.
+/// Unpacks an archive at `path` beneath `root`, as `cp` would: into an existing directory, or under the path's last
+/// component.
 ///
 /// # Errors
 /// If the archive is damaged or contains paths that lead out of the target, if a directory is missing, or if
@@ -61,11 +61,11 @@ fn put_all(root: &Root, path: &Path, target: &Target, archive: impl Read) -> io:
     for (directory, mtime) in dated.iter().rev() {
         let _ = futimens(directory, &times(*mtime));
     }
-    // The sender writes the archive's last block to its end, and must not fail.
+    // Drain the input, so that the sender does not fail while writing the archive's last block.
     io::copy(&mut reader.into_inner(), &mut io::sink()).map(drop)
 }
 
-/// The treatment of the first name in all paths of the archive.
+/// How to treat the first component of each path in the archive.
 enum First {
     Kept,
     Renamed(OsString),
@@ -75,12 +75,12 @@ enum First {
 struct Base {
     directory: OwnedFd,
     first: First,
-    /// The archive was made from a root directory, which has no name: its paths begin with the names in it.
+    /// The archive was created from a root directory, so its paths have no common first component.
     nameless: bool,
     ids: Option<Ids>,
 }
 
-/// How many directories get their original time; each of them stays open until the end.
+/// The maximum number of directories whose mtime is restored; each stays open until unpacking finishes.
 const DATED_MAX: usize = 512;
 
 impl Base {
@@ -124,7 +124,7 @@ impl Base {
         }
     }
 
-    /// The names in a path, relative to the base.
+    /// The components of a path, relative to the base.
     fn names<'a>(&'a self, path: &'a [u8]) -> io::Result<Vec<&'a [u8]>> {
         let mut names: Vec<&[u8]> =
             path.split(|byte| *byte == b'/').filter(|name| !matches!(*name, b"" | b".")).collect();
@@ -227,7 +227,7 @@ impl Base {
         }
     }
 
-    /// Opens a directory beneath the base, and makes missing ones. A link in the path is refused.
+    /// Opens a directory beneath the base, creating missing ones. Fails if the path contains a symlink.
     fn parent(&self, names: &[&[u8]]) -> io::Result<OwnedFd> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let mut directory = rustix::io::fcntl_dupfd_cloexec(&self.directory, 3)?;

@@ -8,9 +8,9 @@ use std::sync::LazyLock;
 pub struct Architecture {
     /// Its name in profiles.
     pub name: &'static str,
-    /// Its number in the data that a filter sees.
+    /// Its `AUDIT_ARCH_*` value in `seccomp_data`.
     pub audit: u32,
-    /// Its column in the table of calls.
+    /// Its column in the system call table.
     column: usize,
 }
 
@@ -44,13 +44,13 @@ static CALLS: LazyLock<BTreeMap<&'static str, Numbers>> = LazyLock::new(|| {
 });
 
 impl Architecture {
-    /// The number of a call; none if the architecture lacks it.
+    /// The number of a system call; `None` if the architecture does not have it.
     pub fn number(self, call: &str) -> Option<u32> {
         CALLS.get(call).and_then(|numbers| numbers[self.column])
     }
 }
 
-/// The kernel's number of this machine for a call of its own, for tests.
+/// The number of a system call on the native architecture, for tests.
 #[cfg(test)]
 pub fn here(call: &str) -> u32 {
     ARCHITECTURES[0].number(call).unwrap_or_else(|| panic!("{call} is in the table"))

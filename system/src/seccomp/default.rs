@@ -1,13 +1,12 @@
-//! The default policy: the calls that Docker allows by default, with those that belong to added capabilities.
-//! Namespaces, mounts, keys, BPF, io_uring, kernel modules, clocks and the like are refused with "operation
-//! not permitted".
+//! The default policy: the system calls that Docker allows by default, plus those that added capabilities enable.
+//! Calls for namespaces, mounts, keyrings, BPF, `io_uring`, kernel modules, clocks and the like fail with `EPERM`.
 
 use nix::libc;
 
 use super::program::{Comparison, Condition};
 use super::{ALLOW, ERRNO, Policy, Rule};
 
-/// Flags of `clone` that make namespaces.
+/// The `clone` flags that create namespaces.
 const CLONE_NAMESPACES: u64 = (libc::CLONE_NEWNS
     | libc::CLONE_NEWCGROUP
     | libc::CLONE_NEWUTS
@@ -20,9 +19,9 @@ const CLONE_NAMESPACES: u64 = (libc::CLONE_NEWNS
 /// the query.
 const PERSONALITIES: [u64; 5] = [0, 0x8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 
-/// Socket families are allowed below this one, and these above it. Missing are those of the kernel's
-/// cryptography and of the hypervisor, which have been used to escape from containers. (A 32-bit program can
-/// also ask for a socket by `socketcall`, which has the family in memory, where a filter cannot read it.)
+/// The allowed socket families: those below `AF_ALG`, and the listed ones above it. This excludes `AF_ALG` and
+/// `AF_VSOCK`, which have been used for container escapes. (A 32-bit process can also use `socketcall`, which passes
+/// the family in memory, where a filter cannot read it.)
 const FAMILIES_BELOW: u64 = libc::AF_ALG as u64;
 const FAMILIES_ABOVE: [u64; 6] = [39, 41, 42, 43, 44, 45];
 
@@ -90,7 +89,7 @@ const ALLOWED_WITH_CAPABILITY: [(&str, &str); 14] = [
     ("SYS_RAWIO", "ioperm iopl"),
     ("SYS_TIME", "clock_settime clock_settime64 settimeofday stime"),
     ("SYS_TTY_CONFIG", "vhangup"),
-    // It has its flags in memory, which a filter cannot read. The C library falls back to `clone`.
+    // `clone3` passes its flags in memory, which a filter cannot read. The C library falls back to `clone`.
     ("", "clone3"),
 ];
 

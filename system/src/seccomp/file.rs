@@ -147,7 +147,7 @@ fn verdict(action: &str, errno: Option<u32>) -> Result<u32, String> {
     })
 }
 
-/// Whether the running kernel is of this version, as in `4.8`, or a later one.
+/// Whether the running kernel is at least `min_version`, such as `4.8`.
 fn is_kernel(min_version: &str) -> bool {
     let version = |text: &str| -> Vec<u32> {
         text.split(|c: char| !c.is_ascii_digit()).take(2).map(|part| part.parse().unwrap_or(0)).collect()

@@ -26,24 +26,24 @@ const ALLOW: u32 = 0x7fff_0000;
 /// The bits of a verdict that hold the errno.
 const DATA: u32 = 0xffff;
 
-/// The longest filter that the kernel takes.
+/// The kernel's limit on filter length, in instructions.
 const LENGTH_MAX: usize = 4096;
 /// From this number on, system calls on x86-64 belong to the x32 ABI.
 const X32_SYSCALL_BIT: u32 = 0x4000_0000;
-/// The offsets of a call's number and of its architecture in the data that a filter sees.
+/// The offsets of the system call number and the architecture in `seccomp_data`.
 const NUMBER: u32 = 0;
 const ARCHITECTURE: u32 = 4;
 
-/// The verdicts on system calls.
+/// A seccomp policy: the actions for system calls.
 pub struct Policy {
-    /// The verdict on calls that no rule names.
+    /// The default action, for system calls that match no rule.
     otherwise: u32,
     /// Whether 32-bit binaries may run. They are killed otherwise.
     allows_32_bit: bool,
     rules: Vec<Rule>,
 }
 
-/// A verdict on some calls, under conditions.
+/// The action for a set of system calls, with its conditions.
 #[derive(Clone, Default)]
 struct Rule {
     names: Vec<String>,
@@ -90,7 +90,7 @@ impl Policy {
         }
     }
 
-    /// Writes the verdicts on the calls of one architecture.
+    /// Emits the filter code for the system calls of one architecture.
     fn calls(&self, to: &mut Program, on: Architecture, capabilities: &BTreeSet<&str>) -> program::Label {
         let mut calls: BTreeMap<u32, Vec<&Rule>> = BTreeMap::new();
         for rule in self.rules(capabilities) {
@@ -129,7 +129,7 @@ impl Policy {
         to.search(&spans)
     }
 
-    /// The rules about one call. One without conditions precedes all others.
+    /// Compiles the rules for one system call. An unconditional rule takes precedence over all others.
     fn target(&self, to: &mut Program, rules: &[&Rule]) -> Target {
         if let Some(rule) = rules.iter().find(|rule| rule.conditions.is_empty()) {
             return Target::Verdict(rule.verdict);
@@ -175,7 +175,7 @@ impl Policy {
     }
 }
 
-/// A verdict's name in profiles, and its error.
+/// The action's name in profiles, and its errno.
 fn action(verdict: u32) -> (&'static str, Option<u32>) {
     match verdict & !DATA {
         ERRNO => ("SCMP_ACT_ERRNO", Some(verdict & DATA)),
@@ -200,8 +200,8 @@ pub fn policy(chosen: &Seccomp) -> Result<Option<Policy>, String> {
     }
 }
 
-/// The filter of a container in the shim's format: for each filter the count of instructions, followed by the
-/// instructions. None: its calls are not filtered.
+/// Encodes a container's filters in the shim's format: for each, the instruction count followed by the instructions.
+/// Returns `None` if the container is unconfined.
 ///
 /// # Errors
 /// A message, if the custom policy is invalid.

@@ -12,8 +12,7 @@ const JUMP_GREATER: u16 = 0x25;
 const JUMP_GREATER_EQUAL: u16 = 0x35;
 const RETURN: u16 = 0x06;
 
-/// The offset of a call's first argument in the data that a filter sees. Each has 64 bits, the lower half
-/// first.
+/// The offset of the first argument in `seccomp_data`. Each argument is 64 bits, low half first.
 const ARGUMENTS: u32 = 16;
 
 /// A comparison of an argument with a value.
@@ -40,7 +39,7 @@ pub struct Condition {
     pub value: u64,
 }
 
-/// An instruction, as a target of jumps: the count of instructions from it to the end.
+/// A jump target, identified by its distance from the end of the program.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Label(usize);
 
@@ -49,7 +48,7 @@ pub struct Label(usize);
 #[derive(Default)]
 pub struct Program {
     backwards: Vec<sock_filter>,
-    /// The last written return of each verdict.
+    /// The most recently emitted return instruction for each verdict.
     returns: BTreeMap<u32, Label>,
 }
 
@@ -60,7 +59,7 @@ impl Program {
         self.backwards
     }
 
-    /// Ends the filter with a verdict.
+    /// Emits a return instruction with this verdict.
     pub fn verdict(&mut self, verdict: u32) -> Label {
         match self.returns.get(&verdict) {
             Some(label) if self.distance(*label) < 250 => *label,
@@ -83,9 +82,9 @@ impl Program {
         self.test(JUMP_EQUAL, value, yes, no)
     }
 
-    /// Finds the target for the loaded number: that of the last span that begins at or below it. The first
-    /// span begins at zero. When a filter is loaded, the kernel evaluates it for every number of a call;
-    /// with a linear list of four hundred calls that would be a fifth of a shim's work.
+    /// Emits a binary search for the last span that starts at or below the loaded number. The first span starts at
+    /// zero. On load, the kernel evaluates a filter for every system call number; with a linear list of 400 calls,
+    /// that would be a fifth of a shim's work.
     pub fn search(&mut self, spans: &[(u32, Target)]) -> Label {
         let middle = spans.len() / 2;
         if middle == 0 {
@@ -158,7 +157,7 @@ impl Program {
         self.write(JUMP, 0, 0, self.distance(label) as u32)
     }
 
-    /// A test of the loaded number. It reaches 255 instructions far; a jump reaches any.
+    /// Emits a conditional jump. It can skip at most 255 instructions, so farther targets need an unconditional jump.
     fn test(&mut self, code: u16, k: u32, yes: Label, no: Label) -> Label {
         // The second jump moves the first target away by one.
         let no = if self.distance(no) < 255 { no } else { self.jump(no) };
@@ -168,7 +167,7 @@ impl Program {
     }
 }
 
-/// The continuation for a number.
+/// Where the filter continues for a system call number.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Target {
     Verdict(u32),
@@ -176,7 +175,7 @@ pub enum Target {
     Rules(Label),
 }
 
-/// The verdict of a filter on a call, as the kernel finds it.
+/// Evaluates a filter for a system call as the kernel would, and returns the verdict.
 #[cfg(test)]
 pub fn run(filter: &[sock_filter], (architecture, number): (u32, u32), arguments: [u64; 6]) -> u32 {
     let (mut at, mut loaded) = (0, 0);

@@ -25,15 +25,15 @@ pub struct Usage {
     pub memory_limit_bytes: Option<u64>,
     /// Processes and threads.
     pub pids: u64,
-    /// Processes killed for lack of memory.
+    /// The number of OOM-killed processes.
     pub oom_kills: u64,
-    /// Read from block devices.
+    /// Bytes read from block devices.
     #[serde(default)]
     pub read_bytes: u64,
-    /// Written to block devices.
+    /// Bytes written to block devices.
     #[serde(default)]
     pub written_bytes: u64,
-    /// The share of time spent waiting; none where the kernel does not report it.
+    /// Pressure stall information (PSI); `None` if the kernel does not report it.
     #[serde(default)]
     pub pressure: Option<Pressure>,
     /// CPU time in user mode, in nanoseconds.
@@ -42,16 +42,16 @@ pub struct Usage {
     /// CPU time in kernel mode, in nanoseconds.
     #[serde(default)]
     pub system_cpu_ns: u64,
-    /// Periods of the CPU limit in which the container ran.
+    /// The number of CPU quota periods in which the container ran.
     #[serde(default)]
     pub periods: u64,
     /// The time for which the CPU limit throttled the container, in nanoseconds.
     #[serde(default)]
     pub throttled_ns: u64,
-    /// Memory with the whole page cache.
+    /// Memory usage including the whole page cache.
     #[serde(default)]
     pub charged_bytes: u64,
-    /// Memory that belongs to no file.
+    /// Anonymous memory, which is not backed by a file.
     #[serde(default)]
     pub anonymous_bytes: u64,
     /// The page cache.
@@ -68,18 +68,18 @@ pub struct Usage {
     pub writes: u64,
 }
 
-/// The share of the last 10 s in which some process waited for a resource, in hundredths of a percent.
+/// Pressure stall information (PSI): `some avg10` for each resource, in hundredths of a percent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pressure {
-    /// For a CPU.
+    /// CPU pressure.
     pub cpu: u32,
-    /// For memory.
+    /// Memory pressure.
     pub memory: u32,
-    /// For a disk.
+    /// I/O pressure.
     pub io: u32,
 }
 
-/// The open files of one cgroup. They do not keep it from being removed; after that, everything is zero.
+/// The open files of one cgroup. They do not prevent its removal, after which all values read as zero.
 #[derive(Debug, Default)]
 pub struct OpenFiles(Vec<OpenFile>);
 
@@ -87,12 +87,12 @@ pub struct OpenFiles(Vec<OpenFile>);
 struct OpenFile {
     controller: &'static str,
     name: &'static str,
-    /// None: this machine has no such file.
+    /// `None` if the file does not exist on this host.
     file: Option<File>,
 }
 
 impl OpenFiles {
-    /// A file of `group`, which is opened if it is not yet.
+    /// Returns a control file of `group`, opening it on first use.
     fn get(&mut self, group: &Cgroup, controller: &'static str, name: &'static str) -> Option<&File> {
         let known = self.0.iter().position(|open| (open.controller, open.name) == (controller, name));
         let index = match known {
@@ -133,18 +133,18 @@ impl Cgroup {
         Usage { pressure: meter.pressure(), ..meter.usage() }
     }
 
-    /// All processes inside are frozen.
+    /// Whether all processes in the cgroup are frozen.
     pub fn is_frozen(&self) -> bool {
         self.meter(&mut OpenFiles::default()).is_frozen()
     }
 
-    /// Processes killed in this cgroup for lack of memory.
+    /// The number of OOM-killed processes in this cgroup.
     pub fn oom_kills(&self) -> u64 {
         self.meter(&mut OpenFiles::default()).oom_kills()
     }
 
-    /// The number of forks that have failed because of a PID limit, and this cgroup's limit, which is the
-    /// largest number if it has none. None: PIDs are not controlled here.
+    /// The number of forks that failed because of a PID limit, and this cgroup's limit (`u64::MAX` if unlimited).
+    /// Returns `None` without the `pids` controller.
     pub fn pid_limit_hits(&self) -> Option<(u64, u64)> {
         let controller = if self.layout.unified_controls { "" } else { "pids" };
         let [hits] = fields(&self.read(controller, "pids.events"), ["max"]);
@@ -154,8 +154,7 @@ impl Cgroup {
 }
 
 impl Meter<'_> {
-    /// The CPU time, the memory and the number of processes. The rest of [`usage`](Self::usage) is in other
-    /// files, of which there are more.
+    /// Reads only CPU time, memory usage and the process count, which takes fewer files than [`usage`](Self::usage).
     pub fn brief_usage(&mut self) -> Usage {
         if self.group.layout.unified_controls {
             let names =
@@ -224,19 +223,19 @@ impl Meter<'_> {
         usage
     }
 
-    /// The share of time spent waiting; none where the kernel does not report it.
+    /// Pressure stall information (PSI); `None` if the kernel does not report it.
     pub fn pressure(&mut self) -> Option<Pressure> {
         let mut of = |file| {
             let text = self.read("", file);
             let average =
                 text.lines().find_map(|line| line.strip_prefix("some avg10="))?.split(' ').next()?;
-            // Always with two digits after the point.
+            // The value always has two decimal places.
             average.replace('.', "").parse().ok()
         };
         Some(Pressure { cpu: of("cpu.pressure")?, memory: of("memory.pressure")?, io: of("io.pressure")? })
     }
 
-    /// All processes inside are frozen.
+    /// Whether all processes in the cgroup are frozen.
     pub fn is_frozen(&mut self) -> bool {
         match self.group.layout.unified {
             Some(_) => {
@@ -247,7 +246,7 @@ impl Meter<'_> {
         }
     }
 
-    /// Processes killed in this group for lack of memory.
+    /// The number of OOM-killed processes in this cgroup.
     pub fn oom_kills(&mut self) -> u64 {
         let text = match self.group.layout.unified_controls {
             true => self.read("", "memory.events"),
@@ -257,10 +256,10 @@ impl Meter<'_> {
         kills
     }
 
-    /// The text of a file; empty if there is none.
+    /// The contents of a control file; empty if it does not exist.
     fn read(&mut self, controller: &'static str, name: &'static str) -> &str {
         let file = self.open.get(self.group, controller, name);
-        // The kernel refuses to read the files of a group that has been removed.
+        // Reads fail once the cgroup has been removed.
         if file.is_none_or(|file| reread(file, &mut self.text).is_err()) {
             self.text.clear();
         }

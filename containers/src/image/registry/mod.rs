@@ -242,7 +242,7 @@ impl Remote {
             *request.headers_mut() = headers.clone();
             request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(AGENT));
             if body.is_none() && *method == Method::POST {
-                // The HTTP library leaves it out for an empty body, and some registries insist on it.
+                // The HTTP library omits `Content-Length` for an empty body, but some registries require it.
                 request.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
             }
             if is_same_origin && let Some(authorization) = self.authorization() {

@@ -14,7 +14,7 @@ const RECORD_BYTES: u64 = 512;
 /// Writes the tree at `root` as an archive.
 pub fn pack(root: &Path, out: impl Write) -> io::Result<()> {
     let mut archive = tar::Builder::new(out);
-    // The bytes of the current file that are written, and all that its entry takes.
+    // The bytes written for the current file, and its padded length in the archive.
     let (mut written, mut length) = (0, 0);
     let pad = |out: &mut dyn Write, count: u64| io::copy(&mut io::repeat(0).take(count), out).map(drop);
     let packed = Scanner::open(root)?.round(false, &mut |change| match change {
@@ -29,7 +29,7 @@ pub fn pack(root: &Path, out: impl Write) -> io::Result<()> {
             written = offset + bytes.len() as u64;
             archive.get_mut().write_all(&bytes)
         }
-        // A first round has neither.
+        // The first round produces neither of these.
         Change::Hole { .. } | Change::Remove(_) => Ok(()),
     });
     packed?;
@@ -64,7 +64,7 @@ pub fn unpack(input: impl Read, root: &Path) -> io::Result<()> {
             }
         }
     }
-    // An archive ends with two records of zeros, of which the reader has taken one.
+    // An archive ends with two zero blocks, and the reader has consumed one.
     let rest = io::copy(&mut archive.into_inner(), &mut io::sink())?;
     if rest == 0 {
         return Err(io::Error::other("the archive is truncated"));
@@ -148,7 +148,7 @@ fn read_header(file: &mut tar::Entry<'_, impl Read>) -> io::Result<Option<Entry>
     }))
 }
 
-/// A path without `./`, and without leading or trailing slashes.
+/// Strips `./` components, and slashes at either end of the path.
 fn normalize(path: &[u8]) -> Vec<u8> {
     path.split(|byte| *byte == b'/')
         .filter(|name| !matches!(*name, b"" | b"."))

@@ -19,7 +19,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use twox_hash::XxHash3_128;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
-/// A file that has changed this shortly before a round may change again without a newer timestamp.
+/// A file modified within this time before a round could change again without its timestamp changing.
 const TIMESTAMP_SLACK: Duration = Duration::from_secs(2);
 const TMPFS_MAGIC: u32 = 0x0102_1994;
 
@@ -38,7 +38,7 @@ pub struct KnownFile {
 #[derive(Default)]
 struct TrackedFile {
     file: KnownFile,
-    /// The inode, size and ctime at which the file was sent, if an unchanged one proves unchanged contents.
+    /// The inode, size and ctime when the file was sent, if they can be trusted to detect a change.
     sent: Option<(u64, i64, i64, u64)>,
     round: u32,
 }
@@ -69,7 +69,7 @@ impl Scanner {
         Ok(scanner.known.into_iter().map(|(path, known)| (path, known.file)))
     }
 
-    /// Notes that the target has this file, or these further blocks of it.
+    /// Records that the target has this file, or these additional blocks of it.
     pub fn assume(&mut self, path: Vec<u8>, mut file: KnownFile) {
         let known = &mut self.known.entry(path).or_default().file;
         known.is_link = file.is_link;
@@ -81,7 +81,7 @@ impl Scanner {
         self.round += 1;
         self.links.clear();
         self.trusted_before = 0;
-        // A write through a mapping updates timestamps only if its page is clean. On tmpfs, no page ever is.
+        // A write through `mmap` updates timestamps only if the page is clean, which never happens on tmpfs.
         if is_live && fstatfs(&self.root)?.f_type as u32 != TMPFS_MAGIC {
             let before = SystemTime::now()
                 .checked_sub(TIMESTAMP_SLACK)
@@ -123,7 +123,7 @@ impl Scanner {
         Ok(())
     }
 
-    /// A file that disappears or changes its type meanwhile is left to the next round.
+    /// A file that disappears or changes type during the scan is handled in the next round.
     fn child(
         &mut self,
         parent: &OwnedFd,
@@ -173,7 +173,7 @@ impl Scanner {
             self.note_inode(path, listed);
             return Ok(());
         }
-        // Non-blocking, in case a pipe has taken the file's place.
+        // Non-blocking, in case the file has been replaced by a FIFO.
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let Some(file) = unless_gone(path, openat(parent, name, flags, Mode::empty()))? else {
             return Ok(());

@@ -149,7 +149,7 @@ fn a_file_that_is_open_for_writing_is_found() {
     );
 }
 
-/// Changes one of a few paths in one of several ways. Many attempts fail, which is as good.
+/// Applies one of several mutations to one of a few paths. Many attempts fail, which is fine.
 fn mutate(root: &Path, (kind, one, other, number): (u8, usize, usize, u64)) -> std::io::Result<()> {
     let [one, other] =
         [one, other].map(|index| root.join(["a", "b", "c", "a/x", "a/y", "b/x", "a/x/z"][index]));

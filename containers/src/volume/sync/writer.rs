@@ -17,10 +17,10 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A large file goes to the disk in parts of this size while the rest arrives, so that the sync at the end is short.
+/// Writeback starts after each chunk of this size, so that the final sync of a large file is short.
 const WRITEBACK_BYTES: u64 = 8 << 20;
 
-/// Writes the changes of a [`Scanner`](super::Scanner), which need not be trusted.
+/// Applies the changes from a [`Scanner`](super::Scanner), which may be untrusted.
 pub struct Writer {
     root: Arc<OwnedFd>,
     /// The last directory that was opened, with its path.
@@ -71,7 +71,7 @@ impl Writer {
                 self.close_file()?;
                 let (parent, name) = split(&path)?;
                 match self.open_directory(parent) {
-                    // It has gone with its directory.
+                    // It was already removed with its parent directory.
                     Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(()),
                     parent => self.remove(&*parent?, name).map_err(|error| at(&path, error)),
                 }
@@ -142,7 +142,7 @@ impl Writer {
         Ok(utimensat(&*parent, name, &times(&entry), AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
-    /// The open file, if this part lies within it.
+    /// The open file, if this range lies within it.
     fn part(&self, offset: u64, length: u64) -> io::Result<&(File, Entry)> {
         let fits =
             |(_, entry): &&(File, Entry)| offset.checked_add(length).is_some_and(|end| end <= entry.size);

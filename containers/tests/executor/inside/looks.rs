@@ -1,4 +1,4 @@
-//! Programs that print what a container's process sees.
+//! Test commands that print what a container's process sees.
 
 use nix::libc;
 use std::collections::BTreeSet;
@@ -20,7 +20,7 @@ pub fn terminal() {
     }
 }
 
-/// Prints the owners of files, and makes more files.
+/// Prints the owners of files, and creates more files.
 pub fn owners(number: &str) {
     use std::os::unix::fs::{MetadataExt, chown};
     let owner = |path: &str| {
@@ -161,7 +161,7 @@ fn borrowed(fd: i32) -> std::os::fd::BorrowedFd<'static> {
     unsafe { std::os::fd::BorrowedFd::borrow_raw(fd) }
 }
 
-/// System calls, with arguments that do no harm if a call is allowed.
+/// Tries system calls, with arguments that are harmless if a call is allowed.
 pub fn calls() {
     let table = [
         ("mount", libc::SYS_mount),
@@ -202,7 +202,7 @@ pub fn calls() {
     report("personality", [libc::SYS_personality, 0x0040_0000, 0, 0]);
 }
 
-/// The system call `kcmp` on this process.
+/// Calls `kcmp` on this process.
 pub fn compare() {
     let pid = std::process::id().into();
     report("kcmp", [libc::SYS_kcmp, pid, pid, 1]);

@@ -1,4 +1,4 @@
-//! The programs that run in the tests' containers.
+//! The commands that run in the test containers.
 
 mod looks;
 mod prober;
@@ -55,10 +55,9 @@ pub fn main(args: &[String]) -> ExitCode {
         ["names"] => looks::names(),
         ["interfaces"] => looks::interfaces().iter().for_each(|name| println!("{name}")),
         ["abort"] => {
-            // No core file is wanted here.
+            // Disable core dumps.
             nix::sys::resource::setrlimit(nix::sys::resource::Resource::RLIMIT_CORE, 0, 0).unwrap();
-            // Process 1 is spared the default action of a signal from outside, but not that of its own
-            // `abort`.
+            // PID 1 ignores external signals that have no handler, but its own `abort` still kills it.
             std::process::abort()
         }
         ["options"] => looks::options(),
@@ -128,7 +127,7 @@ fn speak() {
     std::io::stdout().flush().unwrap();
 }
 
-/// Starts a child in a session of its own, and then hangs, or ends without waiting for it.
+/// Starts a child in a new session, then hangs or exits without waiting for it.
 #[allow(clippy::zombie_processes, reason = "a bad program leaves its children alone")]
 fn brood(then: &str) {
     use std::os::unix::process::CommandExt;
@@ -145,8 +144,7 @@ fn brood(then: &str) {
     }
 }
 
-/// Answers HTTP on port 80 of the loopback device, one connection at a time, except for those that it leaves
-/// without an answer.
+/// Serves HTTP on loopback port 80, one connection at a time. Some requests deliberately get no response.
 fn serve() {
     // SAFETY: an all-zero request is valid, and outlives the call.
     unsafe {
@@ -187,10 +185,10 @@ fn eat(mebibytes: usize) -> Vec<u8> {
     memory
 }
 
-/// Leaves a child without its parent, and prints what becomes of it. Ends with code 7 after SIGTERM.
+/// Orphans a child, and prints what happens to it. Exits with code 7 on SIGTERM.
 fn orphans() -> ExitCode {
     let mut child = Command::new("/bin/inside");
-    // The child of `brood` outlives it, and becomes a child of process 1.
+    // The child of `brood` outlives it, and is reparented to PID 1.
     child.args(["inside", "brood", "leave"]).stdout(Stdio::null());
     assert!(child.status().unwrap().success());
     let parent = fs::read_to_string("/proc/1/comm").unwrap();
@@ -225,7 +223,7 @@ fn threads(count: usize) {
     println!("{}", (0..count).map(begin).filter(|begun| *begun).count());
 }
 
-/// Maps and uses pages of 2 MB one by one, until one is refused. Returns the number of pages.
+/// Maps and touches 2 MB pages until a mapping fails. Returns the number of pages.
 fn huge_pages(most: usize) -> usize {
     const BYTES: usize = 2 << 20;
     let page = || {

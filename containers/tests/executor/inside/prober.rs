@@ -1,5 +1,4 @@
-//! Prints everything that a program can see of its environment, one fact per line, so that two starts can be
-//! compared.
+//! Prints everything that a process can see of its environment, one item per line, so that two runs can be compared.
 
 use nix::libc;
 use std::collections::BTreeSet;
@@ -49,7 +48,7 @@ fn read(path: &str) -> String {
     fs::read_to_string(path).unwrap_or_else(|error| error.to_string())
 }
 
-/// The answer of a system call about this process.
+/// The result of a system call for this process (PID argument 0).
 fn at_zero(call: libc::c_long) -> i64 {
     // SAFETY: the calls take plain integers and change nothing.
     unsafe { libc::syscall(call, 0, 0) }
@@ -114,7 +113,7 @@ fn devices(directory: &Path) {
     }
 }
 
-/// The settings of the container's control groups.
+/// Prints the settings of the container's cgroups.
 fn values(directory: &Path) {
     const TOLD: [&str; 14] = [
         "cpu.cfs_period_us",
