@@ -35,9 +35,9 @@ const LISTENERS: usize = 200;
 const EVENT_INTERVAL: Duration = Duration::from_secs(1);
 /// The socket of the API, as a node sees it.
 const SOCKET: &str = "/run/rswarm/docker.sock";
-/// How long the tasks may take to exist.
+/// The timeout for all tasks to be created.
 const TASKS_TIMEOUT: Duration = Duration::from_secs(120);
-/// The pause between two looks at the tasks.
+/// The interval between polls of the tasks.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Follows events for twice as many `seconds`, and reads each list `trials` times.
@@ -80,7 +80,7 @@ impl Docker {
         let stream = UnixStream::connect(&socket).await;
         let stream = stream.with_context(|| format!("cannot connect to the Docker API at {socket}"))?;
         let (sender, connection) = handshake(TokioIo::new(stream)).await.context("this is not HTTP")?;
-        // It ends with its sender and the last answer.
+        // The connection closes once its sender and the last response are dropped.
         tokio::spawn(connection);
         Ok(Self(sender))
     }
@@ -135,7 +135,7 @@ fn waiting(number: usize) -> Result<ServiceSpec> {
     Ok(spec)
 }
 
-/// The share of a processor that clients cost which follow events, in percent.
+/// The CPU cost of the clients that stream events, in percent of one CPU.
 async fn listening(site: &Site, node: &str, seconds: u64) -> Result<f64> {
     let alone = busy(site, node, seconds).await?;
     let heard = Arc::new(AtomicUsize::new(0));
@@ -161,7 +161,7 @@ async fn listening(site: &Site, node: &str, seconds: u64) -> Result<f64> {
     Ok((together - alone).max(0.0))
 }
 
-/// The share of a processor that the daemon uses while the cluster has one event a second, in percent.
+/// The daemon's CPU usage at one cluster event per second, in percent of one CPU.
 async fn busy(site: &Site, node: &str, seconds: u64) -> Result<f64> {
     let mut client = site.client(node).await?;
     let (begun, before) = (Instant::now(), usage(site.daemon(node)?)?.ticks);

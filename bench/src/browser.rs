@@ -19,13 +19,13 @@ use std::time::{Duration, Instant};
 const PROGRAM: &str = "chromium";
 /// The size of the page, in pixels.
 const SIZE: (u32, u32) = (1280, 800);
-/// How long an answer, or a change of the page, may take.
+/// The timeout for a response or a page change.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause between two looks at the page.
+/// The interval between polls of the page.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long the browser may take to end by itself.
+/// How long the browser may take to exit by itself.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Gives the program the descriptors of its pipe, without a function between fork and exec.
+/// Sets up the pipe's file descriptors in a shell, which avoids a `pre_exec` hook.
 const START: &str = "exec \"$0\" \"$@\" 3<&0 4>&1 </dev/null >/dev/null";
 
 /// A running browser with one page.
@@ -58,7 +58,7 @@ pub struct Control {
     pub name: String,
 }
 
-/// Why there can be no browser; `None` if it is installed.
+/// Why no browser is available; `None` if it is installed.
 pub fn missing() -> Option<String> {
     installed(PROGRAM).is_none().then(|| {
         format!("there is no {PROGRAM} here; on Debian: apt-get install --no-install-recommends {PROGRAM}")
@@ -69,7 +69,7 @@ impl Browser {
     /// Starts a browser that keeps its files in `profile`, and reaches no other machine.
     ///
     /// # Errors
-    /// If it is not installed, or does not answer.
+    /// If it is not installed, or does not respond.
     pub fn start(profile: &Path) -> Result<Self> {
         if let Some(why) = missing() {
             bail!(why);
@@ -90,7 +90,7 @@ impl Browser {
         ]);
         command.args(["--disable-background-networking", "--disable-component-update", "--disable-sync"]);
         command.arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1").arg("about:blank");
-        // The message bus is one of the machine's, and of no use without a window.
+        // D-Bus belongs to the host, and a headless browser does not need it.
         command.env("DBUS_SESSION_BUS_ADDRESS", "disabled:").env("DBUS_SYSTEM_BUS_ADDRESS", "disabled:");
         command.env("HOME", profile).stdin(Stdio::piped()).stdout(Stdio::piped());
         command.stderr(File::create(&log).with_context(what)?).process_group(0);
@@ -125,7 +125,7 @@ impl Browser {
     /// Calls a method of the [protocol](https://chromedevtools.github.io/devtools-protocol/), and returns its result.
     ///
     /// # Errors
-    /// If the browser has ended, does not answer in time, or refuses.
+    /// If the browser has exited, does not respond in time, or returns an error.
     pub fn call(&mut self, method: &str, params: Value) -> Result<Value> {
         self.last += 1;
         let mut message = json!({ "id": self.last, "method": method, "params": params });
@@ -140,7 +140,7 @@ impl Browser {
             let left = end.saturating_duration_since(Instant::now());
             let mut answer =
                 self.answers.recv_timeout(left).with_context(|| format!("no response to {method}"))?;
-            // An earlier answer came too late.
+            // This is a late response to an earlier command.
             if answer["id"] != self.last {
                 continue;
             }
@@ -162,7 +162,7 @@ impl Browser {
     /// Opens an address.
     ///
     /// # Errors
-    /// If nothing answers there.
+    /// If the address does not respond.
     pub fn open(&mut self, address: &str) -> Result<()> {
         let opened = self.call("Page.navigate", json!({ "url": address }))?;
         match opened["errorText"].as_str() {
@@ -191,7 +191,7 @@ impl Browser {
     pub fn until(&mut self, expression: &str) -> Result<()> {
         let end = Instant::now() + WAIT_TIMEOUT;
         loop {
-            // While another document is opened, there is none.
+            // During navigation, there is no document.
             let told = self.evaluate(expression);
             if matches!(told, Ok(Value::Bool(true))) {
                 return Ok(());
@@ -272,7 +272,7 @@ impl Drop for Browser {
     }
 }
 
-/// Passes the answers on. Events, which have no number, are of no use here.
+/// Forwards responses. Events, which have no ID, are ignored.
 fn read(output: ChildStdout, answers: &Sender<Value>) {
     for message in BufReader::new(output).split(0) {
         let Some(message) = message.ok().and_then(|bytes| serde_json::from_slice::<Value>(&bytes).ok())

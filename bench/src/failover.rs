@@ -1,8 +1,8 @@
 //! Write downtime after the leader is killed, powered off or stopped gracefully.
 //!
 //! Writes and reads flow steadily through the other managers. The result is the longest time between two
-//! acknowledged writes, which is at most one interval longer than the time from the leader's end to the next
-//! write. No acknowledged write may be missing afterwards, and no read may return a state that could not have
+//! acknowledged writes, which is at most one interval longer than the time from the leader's failure to the next
+//! write. No acknowledged write may be missing afterward, and no read may return a state that could not have
 //! existed.
 
 use super::figure::{Figure, Of, Samples};
@@ -24,12 +24,12 @@ const REST: Duration = Duration::from_millis(500);
 /// The prefix of the labels that are written.
 const MARK: &str = "bench-";
 
-/// A way in which a leader ends.
+/// How the leader is taken down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
     /// `kill -9` of the daemon. The kernel closes its connections.
     Killed,
-    /// The machine goes silent, and its connections are not closed.
+    /// The machine loses power, so its connections are not closed.
     Off,
     /// SIGTERM to the daemon, which hands over its leadership.
     Asked,
@@ -47,7 +47,7 @@ impl End {
     }
 }
 
-/// The results of one leader's end.
+/// The results of one failover.
 struct Trial {
     /// Milliseconds without a write.
     gap: f64,
@@ -57,7 +57,7 @@ struct Trial {
     acknowledged: usize,
     /// Acknowledged writes that were missing afterwards.
     lost: usize,
-    /// Reads that no order of the writes explains.
+    /// Reads that violate linearizability.
     impossible: usize,
     /// The label that stays, and is looked for once more after all trials.
     kept: String,
@@ -96,7 +96,7 @@ impl Account {
     }
 }
 
-/// Ends the leader in each of these ways, `trials` times each.
+/// Takes the leader down in each of these ways, `trials` times each.
 pub async fn run(site: &Site, ends: &[End], trials: usize) -> Result<Vec<Figure>> {
     let (mut figures, mut account) = (Vec::new(), Account::default());
     for end in ends {

@@ -1,5 +1,5 @@
-//! Figures: measured results under stable names. They are made from samples, and printed as a table for people
-//! and as one line of JSON each for programs.
+//! Figures: measurements with stable names. They are computed from samples, and printed as a human-readable table
+//! or as JSON lines.
 
 use serde::Serialize;
 use std::fmt::Write as _;
@@ -77,7 +77,7 @@ pub struct Figure {
     pub n: usize,
     /// The seed of a random workload; a cluster of real processes has none.
     pub seed: Option<u64>,
-    /// A description for people.
+    /// A human-readable description.
     #[serde(skip)]
     pub what: &'static str,
     /// Smallest and largest sample.
@@ -153,7 +153,7 @@ fn rounded(value: f64) -> f64 {
     (value * 1000.0).round() / 1000.0
 }
 
-/// The table for people. Its columns are as wide as their contents.
+/// The human-readable table, with columns sized to their contents.
 pub fn table(figures: &[Figure]) -> String {
     let mut rows = vec![["RESULT", "VALUE", "RANGE", "N", "TARGET", "WHAT"].map(String::from)];
     for figure in figures {

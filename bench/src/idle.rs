@@ -1,4 +1,4 @@
-//! The memory, disk writes and processor time of an idle cluster, and the memory that managers keep after some work.
+//! The memory, disk writes and CPU time of an idle cluster, and the memory that managers retain after some work.
 
 use super::figure::Of::{Max, Median, Sum};
 use super::figure::{Figure, Samples, figures};
@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 const SERVICE: &str = "bench-idle";
 /// One task for each node.
 const REPLICAS: u32 = 4;
-/// The time for the consequences of the last change, such as reports and their compaction, to end.
+/// How long to wait for the effects of the last change, such as reports and their compaction, to settle.
 const SETTLE: Duration = Duration::from_secs(5);
 /// Services that are created and removed again as work for the managers.
 const WORK: u32 = 200;
@@ -59,7 +59,7 @@ pub async fn run(site: &Site, seconds: u64) -> Result<Vec<Figure>> {
     let rss = |_: &Usage, after: &Usage| after.rss_bytes as f64 / 1e6;
     let private = |_: &Usage, after: &Usage| after.private_bytes as f64 / 1e6;
     let written = |before: &Usage, after: &Usage| (after.written_bytes - before.written_bytes) as f64;
-    // In percent of one processor: a tick is a hundredth of a second on every current Linux.
+    // In percent of one CPU: a tick is a hundredth of a second on every current Linux.
     let cpu = |before: &Usage, after: &Usage| (after.ticks - before.ticks) as f64 / seconds.max(1) as f64;
     let wakeups = |before: &Usage, after: &Usage| {
         after.wakeups.saturating_sub(before.wakeups) as f64 / seconds.max(1) as f64

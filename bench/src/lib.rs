@@ -1,5 +1,5 @@
-//! `rswarm bench`: each benchmark makes a lab of real nodes, breaks it, takes the times and removes it.
-//! The results are figures whose names stay the same from release to release.
+//! `rswarm bench`: each benchmark creates a lab of real nodes, injects faults, takes measurements and removes it.
+//! The names of the results are stable across releases.
 
 mod api;
 pub mod authority;

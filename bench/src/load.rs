@@ -1,4 +1,4 @@
-//! Steady streams of small requests. Each is sent at its time, whether or not earlier ones were answered, so
+//! Open-loop streams of small requests. Each is sent on schedule, whether or not earlier ones have completed, so
 //! that a stall is measured in full.
 
 use anyhow::{Context, Result};
@@ -28,7 +28,7 @@ const GET: Duration = Duration::from_secs(3);
 pub struct Shot {
     /// When the request was sent.
     pub sent: Instant,
-    /// When the request was answered or given up.
+    /// When the request completed or timed out.
     pub done: Instant,
     /// Whether the request succeeded.
     pub ok: bool,
@@ -133,7 +133,7 @@ impl Stream {
         Self { shots, errors, task }
     }
 
-    /// The requests that were answered or given up until now.
+    /// The requests that have completed or timed out so far.
     pub fn shots(&self) -> Vec<Shot> {
         self.shots.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

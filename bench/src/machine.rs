@@ -81,7 +81,7 @@ fn value_in(path: &str, name: &str) -> Option<String> {
     Some(line.split_once(':')?.1.trim().to_owned())
 }
 
-/// The mounted versions of control groups, according to `/proc/self/mountinfo`.
+/// The mounted cgroup versions, according to `/proc/self/mountinfo`.
 fn control_groups(table: &str) -> &'static str {
     let kind =
         |line: &str| line.split_once(" - ").and_then(|(_, right)| right.split(' ').next().map(str::to_owned));

@@ -1,5 +1,4 @@
-//! The time for which the tasks of a node without power are missing, and the effect on the clients of the
-//! service.
+//! How long the tasks of a node that lost power are missing, and the effect on the service's clients.
 
 use super::figure::{Figure, Of, Samples};
 use super::load::Stream;
@@ -16,9 +15,9 @@ const PORT: u16 = 8081;
 const REPLICAS: u32 = 8;
 /// How long replacement may take before the benchmark gives up.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
-/// How long the API may take for one answer.
+/// The timeout for one API call.
 const CALL_TIMEOUT: Duration = Duration::from_millis(300);
-/// How often the API is asked.
+/// How often the API is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Requests are counted until this long after the last task was replaced.
 const POST_RECOVERY_PERIOD: Duration = Duration::from_millis(500);

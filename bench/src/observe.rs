@@ -1,8 +1,8 @@
-//! The cost of metrics, and of the history of processors and memory, on a node with a hundred running tasks.
+//! The cost of metrics, and of the CPU and memory history, on a node with a hundred running tasks.
 //!
-//! The cost of a measurement is the daemon's processor time in a second with one, less its time in a second without.
-//! Both are medians, since the daemon has other work in some seconds, such as the check of its networks. The shares of a
-//! processor follow from it, for one scrape in 15 s and for one entry of the history in 10 s.
+//! The cost of a measurement is the daemon's CPU time in a second with one, minus its CPU time in a second without.
+//! Both are medians, because the daemon has periodic work such as checking its networks. CPU usage is derived from
+//! that cost, assuming one scrape every 15 s and one history entry every 10 s.
 
 use super::api::Docker;
 use super::figure::{Figure, Of, Samples};
@@ -18,9 +18,9 @@ use std::time::{Duration, Instant};
 pub const NODES: u8 = 1;
 const SERVICE: &str = "bench-observe";
 const TASKS: u32 = 100;
-/// The time for the consequences of the tasks' start to end.
+/// How long to wait for the node to settle after the tasks start.
 const SETTLE: Duration = Duration::from_secs(10);
-/// A node measures at most once a second, and answers other requests with the same values.
+/// A node measures at most once a second, and serves cached values in between.
 const PAUSE: Duration = Duration::from_millis(1050);
 /// The usual time between two scrapes, and the time between two entries of the history, in milliseconds.
 const SCRAPE_EVERY_MS: f64 = 15_000.0;
@@ -61,7 +61,7 @@ pub async fn run(site: &Site, trials: usize) -> Result<Vec<Figure>> {
         let measured =
             answer.nodes.first().and_then(|node| node.r#use.as_ref()).map_or(0, |all| all.each.len());
         ensure!(measured >= TASKS as usize, "only {measured} tasks are measured");
-        // Each answer needs two measurements.
+        // Each response needs two measurements.
         entries.push(begun.cost_ms(site, &node, alone)? / 2.0 / HISTORY_EVERY_MS * 100.0);
     }
     site.remove(&node, SERVICE).await?;
@@ -103,7 +103,7 @@ fn check(text: &[u8]) -> Result<f64> {
     Ok(small.finish().context("cannot compress the metrics")?.len() as f64 / 1e3)
 }
 
-/// The processor time that a daemon had used at one moment.
+/// A snapshot of a daemon's CPU time.
 pub(super) struct Spent {
     at: Instant,
     used: Duration,
@@ -114,20 +114,20 @@ impl Spent {
         Ok(Self { at: Instant::now(), used: processor_time(site.daemon(node)?)? })
     }
 
-    /// The share of a processor since then.
+    /// The fraction of one CPU used since the snapshot.
     pub(super) fn share(&self, site: &Site, node: &str) -> Result<f64> {
         let now = Self::now(site, node)?;
         Ok(now.used.saturating_sub(self.used).div_duration_f64(now.at - self.at))
     }
 
-    /// The milliseconds since then, beyond those of a daemon that uses this share of a processor.
+    /// The CPU milliseconds used since the snapshot, beyond a baseline of `alone` (a fraction of one CPU).
     fn cost_ms(&self, site: &Site, node: &str, alone: f64) -> Result<f64> {
         let share = self.share(site, node)?;
         Ok((share - alone).max(0.0) * self.at.elapsed().as_secs_f64() * 1e3)
     }
 }
 
-/// The processor time of a process, more exactly than in the ticks of `/proc`.
+/// The CPU time of a process, with higher resolution than the ticks in `/proc`.
 fn processor_time(pid: i32) -> Result<Duration> {
     let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
     // SAFETY: each call only writes the variable that it is given.

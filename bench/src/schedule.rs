@@ -25,7 +25,7 @@ const LARGE: &str = "172.16.0.0/14";
 const SERVICES: usize = 10;
 const REPLICAS: u32 = 1_000;
 
-/// Measures decisions per second on 5,000 nodes, and a turn with nothing to do on 1,000.
+/// Measures decisions per second on 5,000 nodes, and an idle reconcile pass on 1,000.
 pub fn run(trials: usize) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
     for (goal, what, target, rules) in [
@@ -49,7 +49,7 @@ pub fn run(trials: usize) -> Result<Vec<Figure>> {
         Ok(took)
     };
     for _ in 0..trials {
-        // A new leader examines the whole state in its first turn.
+        // A new leader examines the whole state in its first reconcile pass.
         let mut control_loop = ControlLoop::default();
         first.push(idle(&mut control_loop)?);
         for _ in 0..10 {
@@ -63,7 +63,7 @@ pub fn run(trials: usize) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// The processor time of this thread.
+/// The CPU time of this thread.
 fn worked() -> Duration {
     let now = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(now.tv_sec.unsigned_abs(), now.tv_nsec.unsigned_abs() as u32)
@@ -90,7 +90,7 @@ fn spread(task: &mut TaskSpec, _: usize) {
     task.placement.preferences.extend("spread=node.labels.zone".parse::<Preference>());
 }
 
-/// Keeps the tasks of each service on different nodes, and away from those of its neighbour.
+/// Keeps the tasks of each service on different nodes, and away from those of the adjacent service.
 fn apart(task: &mut TaskSpec, number: usize) {
     for other in [number, number ^ 1] {
         let rule = Affinity::parse(AffinityRule::Apart, &name(other));
@@ -98,7 +98,7 @@ fn apart(task: &mut TaskSpec, number: usize) {
     }
 }
 
-/// One turn that finds a node for every waiting task. Returns decisions per second.
+/// Runs one reconcile pass that schedules every pending task. Returns decisions per second.
 fn decide(state: &State) -> Result<f64> {
     let started_at = worked();
     let plan = tick(state, &Heartbeats::new(NOW), NOW);
@@ -126,7 +126,7 @@ fn settled() -> Result<State> {
     Ok(state)
 }
 
-/// A cluster of any size. Its turns share one [`ControlLoop`], as those of a leader do.
+/// A cluster of any size. Its reconcile passes share one [`ControlLoop`], as a leader's do.
 pub fn large(nodes: usize, services: usize, replicas: u32) -> Result<State> {
     let mut state = open(cluster(nodes)?);
     let network = NetworkSpec { subnet: LARGE.parse().ok(), ..NetworkSpec::new("large") };
@@ -179,7 +179,7 @@ pub fn report(task: &Task, message: &str) -> Option<Change> {
     }))
 }
 
-/// Runs one turn of the control loop. Returns whether there was anything to do.
+/// Runs one reconcile pass. Returns whether there was anything to do.
 fn turn(state: &mut State) -> Result<bool> {
     let plan = tick(state, &Heartbeats::new(NOW), NOW);
     let some = !plan.changes.is_empty();

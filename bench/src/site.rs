@@ -107,7 +107,7 @@ impl Site {
         daemon.first().copied().with_context(|| format!("the daemon of {node} does not run"))
     }
 
-    /// The control group of the whole lab, relative to the root of the hierarchies.
+    /// The cgroup of the whole lab, relative to the root of the hierarchies.
     pub fn control_group(&self) -> Result<String> {
         let line = std::fs::read(format!("/proc/{}/cmdline", self.daemon("n1")?)).context("n1 has ended")?;
         let words = split(&line);
@@ -195,7 +195,7 @@ impl Site {
         let create = || async {
             let request = pb::CreateServiceRequest { spec: Some(spec.into()), ..Default::default() };
             match self.client(node).await?.control.create_service(request).await {
-                // The answer to an earlier attempt was lost.
+                // The response to an earlier attempt was lost.
                 Err(status) if status.code() == Code::AlreadyExists => Ok(()),
                 created => created.map(drop).context("cannot create a service"),
             }
@@ -209,7 +209,7 @@ impl Site {
             let mut client = self.client(node).await?;
             let request = pb::RemoveServiceRequest { service: service.into(), ..Default::default() };
             let removed = match client.control.remove_service(request).await {
-                // The answer to an earlier attempt was lost, or the watch that follows broke.
+                // The response to an earlier attempt was lost, or the subsequent watch failed.
                 Err(status) if status.code() == Code::NotFound => return Ok(()),
                 removed => removed.context("cannot remove a service")?.into_inner(),
             };

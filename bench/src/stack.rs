@@ -15,9 +15,9 @@ pub const NODES: u8 = 3;
 const SERVICES: usize = 100;
 /// How long all tasks may take to run.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
-/// The pause between two looks at the tasks.
+/// The interval between polls of the tasks.
 const PAUSE: Duration = Duration::from_millis(25);
-/// The cluster is at rest when nothing was written for this time.
+/// The cluster is considered idle once nothing has been written for this long.
 const REST: Duration = Duration::from_secs(2);
 
 /// Deploys and removes the stack `trials` times.

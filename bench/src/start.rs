@@ -36,7 +36,7 @@ pub async fn run(site: &Site, trials: usize) -> Result<Vec<Figure>> {
     ]))
 }
 
-/// Milliseconds to the program's first line, and to the API's answer.
+/// Milliseconds until the first line of output, and until the API responds.
 async fn api(site: &Site, trials: usize) -> Result<(Samples, Samples)> {
     let (mut begun, mut answers) = (Samples::default(), Samples::default());
     for number in 0..WARM_UP + trials {
@@ -82,7 +82,7 @@ async fn executor(site: &Site, trials: usize) -> Result<Samples> {
     let executor = Executor::open(Config {
         root_dir: base.join("root"),
         run_dir: base.join("run"),
-        // Inside the lab's control group, so that it is removed with it in every case.
+        // Inside the lab's cgroup, so that it is always removed with the lab.
         cgroup_parent: format!("{}/executor", site.control_group()?),
         cgroup_mount: "/sys/fs/cgroup".into(),
         user_ids: Default::default(),

@@ -138,8 +138,7 @@ fn trial(
             ensure!(calls.failed.iter().all(|(_, ended)| *ended >= killed_at), "a connection failed before");
             made += calls.made;
             failed += calls.failed.len();
-            // A client without any answer was blocked for the whole time, so its last connection counts until
-            // its end.
+            // A client that got no response was blocked the whole time, so its last connection counts until it ended.
             let last_of = |(started_at, ended): &(Instant, Instant)| {
                 if *ended - *started_at < CONNECT { *started_at } else { *ended }
             };

@@ -1,5 +1,5 @@
-//! `rswarm volume move` beside `tar | tar` between the same nodes, and the downtime of a service that keeps appending
-//! to one large file, which the last round has to read again.
+//! `rswarm volume move` compared with `tar | tar` between the same nodes, and the downtime of a service that keeps
+//! appending to one large file, which the final round has to read again.
 
 use super::figure::{Figure, Of, Samples, figures};
 use super::note;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 
-/// A request to a register, with its answer. Registers begin with 0.
+/// A register operation with its result. Registers start at 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum Act {
@@ -18,7 +18,7 @@ pub enum Act {
 }
 
 impl Act {
-    /// The value afterwards, if the act fits to the value before.
+    /// The new value, if the operation is consistent with the previous one.
     fn apply(self, value: u64) -> Option<u64> {
         match self {
             Self::Read(seen) => (seen == value).then_some(value),
@@ -32,15 +32,15 @@ impl Act {
     }
 }
 
-/// One act of one client.
+/// One operation of one client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
     /// The register.
     pub register: u64,
     /// When it was requested, by a clock that all clients share.
     pub asked: u64,
-    /// When it was answered. `None` if it never was: it may have happened at any time since, or never. Such
-    /// reads are best left out.
+    /// When it completed. `None` if there was no response: it may have taken effect at any later time, or never.
+    /// Such reads are best omitted.
     pub answered: Option<u64>,
     /// The request.
     pub act: Act,
@@ -50,17 +50,17 @@ pub struct Operation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum Verdict {
-    /// No order of the acts explains it.
+    /// The history is not linearizable.
     Impossible {
         register: u64,
-        /// The largest number of its acts that could be put in an order.
+        /// The length of the longest linearizable prefix.
         explained: usize,
-        /// The number of its acts.
+        /// The number of operations on the register.
         of: usize,
-        /// The first act that fits nowhere after these.
+        /// The first operation that cannot be linearized after that prefix.
         stuck: Operation,
     },
-    /// The check was given up after too many attempts.
+    /// The search was abandoned after too many attempts.
     Undecided { register: u64 },
 }
 
@@ -76,11 +76,11 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// The most states that are tried before a register is given up.
+/// The maximum number of states to explore per register.
 const STATES_MAX: usize = 3_000_000;
 
-/// Checks that some order of all acts, each at one moment between its request and its answer, gives the
-/// answers that the clients received.
+/// Checks linearizability: some order of all operations, each taking effect between its request and its response,
+/// must produce the responses that the clients received.
 ///
 /// # Errors
 /// The first register for which there is no such order.
@@ -92,12 +92,12 @@ pub fn check(history: &[Operation]) -> Result<(), Verdict> {
     registers.into_iter().try_for_each(|(register, operations)| check_register(register, &operations))
 }
 
-/// Requests and answers in the order of time, as a linked list. Acts that have been put in order are taken out
-/// and, when the search goes back, put in again.
+/// Requests and responses in chronological order, as a linked list. Linearized operations are unlinked, and
+/// relinked when the search backtracks.
 struct Events {
-    /// Of each event: its operation, and whether it is the answer.
+    /// For each event: its operation, and whether it is the response.
     of: Vec<(usize, bool)>,
-    /// The position of each operation's answer.
+    /// The position of each operation's response.
     answer: Vec<usize>,
     next: Vec<usize>,
     previous: Vec<usize>,
@@ -177,7 +177,7 @@ fn check_register(register: u64, operations: &[Operation]) -> Result<(), Verdict
             }
             continue;
         }
-        // It was answered by now, so it should have been among the acts before.
+        // The operation has completed by now, so it should already have been linearized.
         if best.1 == usize::MAX || order.len() > best.0 {
             best = (order.len(), operation);
         }

@@ -25,13 +25,13 @@ use std::net::Ipv4Addr;
 pub struct Invariant {
     /// Short, for tables and for tests.
     pub name: &'static str,
-    /// The promise.
+    /// The guarantee, in one sentence.
     pub sentence: &'static str,
     /// How it is checked.
     pub check: Check,
 }
 
-/// The result of a check; an error says where the promise was broken.
+/// The result of a check; an error describes the violation.
 pub type Finding = Result<(), String>;
 
 /// How, and when, an invariant is checked.
@@ -43,7 +43,7 @@ pub enum Check {
     Step(fn(&Step<'_>) -> Finding),
     /// Whenever a container was started, on what really runs.
     Facts(fn(&Scene<'_>) -> Finding),
-    /// When faults have ended and the cluster has come to rest.
+    /// After faults have stopped and the cluster has converged.
     Rest(fn(&Scene<'_>) -> Finding),
     /// By the code that runs the cluster.
     Watched,
@@ -52,7 +52,7 @@ pub enum Check {
 /// One applied entry.
 #[derive(Debug)]
 pub struct Step<'a> {
-    /// The state that its author knew: others may have come between.
+    /// The state that its proposer saw; other entries may have been applied since.
     pub drawn_from: &'a State,
     /// The state before it.
     pub before: &'a State,
@@ -62,35 +62,35 @@ pub struct Step<'a> {
     pub after: &'a State,
 }
 
-/// The replicated state beside the containers that really run.
+/// The replicated state together with the containers that actually run.
 #[derive(Debug)]
 pub struct Scene<'a> {
     /// The replicated state.
     pub state: &'a State,
     /// The containers on all nodes.
     pub containers: &'a [Fact],
-    /// Tasks whose node was given up at some time: a second container in their slot is no surprise.
+    /// Tasks whose node was marked down at some point, so a second container in their slot is expected.
     pub excused: &'a BTreeSet<TaskId>,
-    /// Services whose containers do not stay up, whoever runs them.
+    /// Services whose containers fail on any node.
     pub hopeless: &'a BTreeSet<ServiceId>,
 }
 
 /// One container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fact {
-    /// Of which task.
+    /// Its task.
     pub task: TaskId,
-    /// Where.
+    /// Its node.
     pub node: NodeId,
-    /// Of which service.
+    /// Its service.
     pub service: ServiceId,
-    /// In which of its places.
+    /// Its slot.
     pub slot: rswarm_control::model::Slot,
-    /// Whether it runs; else it is prepared, or has ended and is remembered.
+    /// Whether it is running; otherwise it is prepared, or has exited and not yet been removed.
     pub running: bool,
     /// Whether its node stops it when it cannot reach the managers.
     pub fenced: bool,
-    /// Whether its probes, if it has any, have found it well or ready, be it once.
+    /// Whether its probes, if any, have reported it healthy or ready at least once.
     pub was_well: bool,
 }
 
@@ -254,7 +254,7 @@ fn placed(step: &Step<'_>) -> Finding {
     Ok(())
 }
 
-/// Written anew on purpose: a check that calls the code it checks finds nothing.
+/// Deliberately reimplemented: a check that calls the code under test finds nothing.
 fn meets(node: &Node, constraint: &Constraint) -> bool {
     let arch = |name: &str| match name.to_ascii_lowercase().as_str() {
         "amd64" | "x86-64" | "x86_64" => "x86_64".to_owned(),
@@ -294,8 +294,8 @@ fn one_wanted(scene: &Scene<'_>) -> Finding {
     Ok(())
 }
 
-/// Whether two tasks may run in one slot: one takes over from the other, and their service asks, or has asked,
-/// for the new one to come first. Why the old one goes (its spec, or its node is drained) may have changed since.
+/// Whether two tasks may share a slot: one replaces the other, and their service uses or has used start-first
+/// order. The reason for the replacement (a spec change or a drained node) may have changed since.
 fn may_overlap(state: &State, one: TaskId, other: TaskId) -> bool {
     let (Some(one), Some(_)) = (state.task(one), state.task(other)) else { return true };
     let Some(service) = state.service(one.service) else { return true };
@@ -445,7 +445,7 @@ fn networks(state: &State) -> Finding {
 }
 
 fn routes(state: &State) -> Finding {
-    // One table of each kind is enough: they differ in what they leave out.
+    // One table of each kind is enough: they differ only in what they omit.
     let Some(node) = state.nodes().nth(state.index() as usize % state.nodes().count().max(1)) else {
         return Ok(());
     };
@@ -556,7 +556,7 @@ fn converged(scene: &Scene<'_>) -> Finding {
                 {
                     return fail(format!("{name} has no slot on {}", node.hostname));
                 }
-                // Where it may not begin it may still be, but need not.
+                // A task may keep running on a node where it could not start, but is not required to.
                 slots.retain(|slot, _| {
                     slot.node().and_then(|n| state.node(n)).is_some_and(|n| may_have(n, service))
                 });
@@ -584,7 +584,7 @@ fn converged(scene: &Scene<'_>) -> Finding {
     Ok(())
 }
 
-/// A job is over, or each slot that is open runs, waits for a reason, or is given up.
+/// Checks that a job has finished, or that each remaining slot is running, waiting for a reason, or abandoned.
 fn job_at_rest(
     state: &State,
     service: &Service,
@@ -667,7 +667,7 @@ fn waits_once(step: &Step<'_>) -> Finding {
     Ok(())
 }
 
-/// A service waits only while one of the others does not run completely.
+/// Checks that a service waits only while one of its dependencies is not fully running.
 fn waits_for_a_reason(state: &State, service: &Service) -> Finding {
     let runs = |name: &str| {
         let other = state.service_named(name)?;
@@ -684,7 +684,7 @@ fn waits_for_a_reason(state: &State, service: &Service) -> Finding {
 }
 
 fn failures_stop(step: &Step<'_>) -> Finding {
-    // A failure that is reported while the plan is on its way stops the next one.
+    // A failure that is reported while a plan is in flight stops only the next plan.
     let before = step.drawn_from;
     for change in &step.proposal.changes {
         let Change::CreateTask(new) = change else { continue };
@@ -767,7 +767,7 @@ fn pending(scene: &Scene<'_>) -> Finding {
 }
 
 fn drained(scene: &Scene<'_>) -> Finding {
-    // What finds no place elsewhere holds up the others of its service.
+    // A task that cannot be scheduled elsewhere blocks the other tasks of its service.
     let held_up = |service| {
         scene.state.tasks_of(service).any(|task| task.is_live() && task.is_wanted() && !task.note.is_empty())
     };

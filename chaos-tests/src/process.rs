@@ -15,9 +15,9 @@ pub struct Usage {
     pub private_bytes: u64,
     /// Bytes that the process has caused to be written to disk.
     pub written_bytes: u64,
-    /// Processor time, in clock ticks.
+    /// CPU time, in clock ticks.
     pub ticks: u64,
-    /// How often one of its present threads has begun to wait, and so was woken again.
+    /// The number of voluntary context switches, and so of wakeups, of its current threads.
     pub wakeups: u64,
 }
 
@@ -62,7 +62,7 @@ pub fn forget_peak(pid: i32) -> Result<()> {
     fs::write(&path, "5").with_context(|| format!("cannot write {path}"))
 }
 
-/// Processor time that the kernel's threads have spent on packets outside of any process, in clock ticks.
+/// CPU time that kernel threads have spent processing packets outside any process, in clock ticks.
 pub fn soft_interrupt_ticks() -> u64 {
     let Ok(processes) = fs::read_dir("/proc") else { return 0 };
     let ticks_of = |entry: fs::DirEntry| {

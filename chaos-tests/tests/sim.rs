@@ -77,7 +77,7 @@ impl Sum {
     }
 }
 
-/// Runs them all, one a processor, until five have failed.
+/// Runs all replays, one per CPU at a time, until five have failed.
 fn run(replays: &[Replay]) -> Sum {
     let (next, sum) = (AtomicUsize::new(0), Mutex::new(Sum::default()));
     let work = || {

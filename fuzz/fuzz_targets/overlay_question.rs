@@ -1,4 +1,4 @@
-//! A container's query to its name server.
+//! A container's query to its DNS server.
 #![no_main]
 
 #[path = "../../netoverlay/tests/hostile/mod.rs"]

@@ -6,11 +6,11 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rcgen::{CertificateSigningRequestParams, Issuer};
 use serde_json::{Value, json};
 
-/// The status, the fields and the body of an answer.
+/// The status, headers and body of a response.
 type Answer = (u16, Vec<(&'static str, String)>, String);
 
 impl Authority {
-    /// The answer to a request about an order. `None` if the request makes no sense.
+    /// The response to a request about an order. `None` if the request is invalid.
     pub(super) fn answer(&self, kind: &str, number: usize, payload: &Value) -> Option<Answer> {
         let body = match kind {
             "directory" => {
@@ -37,7 +37,7 @@ impl Authority {
             }
             "order" => described(self.known().orders.get(number)?, number),
             "certificate" => self.known().orders.get(number)?.chain.clone(),
-            // Each answer has a nonce.
+            // Every response carries a nonce.
             _ => String::new(),
         };
         Some((200, vec![], body))
@@ -58,7 +58,7 @@ impl Authority {
         Some((201, vec![("location", url(&format!("order/{number}")))], body))
     }
 
-    /// Signs a certificate request in DER. `None` if it is none.
+    /// Signs a DER-encoded CSR. `None` if it is invalid.
     fn sign(&self, csr: &str) -> Option<String> {
         let csr = URL_SAFE_NO_PAD.decode(csr).ok()?;
         let mut csr = CertificateSigningRequestParams::from_der(&csr.into()).ok()?;
@@ -68,7 +68,7 @@ impl Authority {
     }
 }
 
-/// The ways to prove the host of an order. Domains are only proven by DNS.
+/// The challenges for an order's host. Wildcard domains get only DNS-01.
 fn authorization(host: &str, number: usize) -> String {
     let domain = host.strip_prefix("*.");
     let mut challenges = vec![challenge("dns-01", "pending", "record", number)];

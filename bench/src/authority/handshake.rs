@@ -13,7 +13,7 @@ use tokio_rustls::TlsConnector;
 
 const PROTOCOL: &[u8] = b"acme-tls/1";
 
-/// Whether the certificate that a machine shows for a host has the answer in it.
+/// Whether the certificate that a machine presents for a host contains the challenge response.
 pub async fn proves(machine: Ipv4Addr, host: &str, answer: &str) -> io::Result<bool> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
@@ -33,7 +33,7 @@ pub async fn proves(machine: Ipv4Addr, host: &str, answer: &str) -> io::Result<b
     Ok(is_there && session.alpn_protocol() == Some(PROTOCOL))
 }
 
-/// Believes every server: the answer is in its certificate, which nobody has signed.
+/// Accepts any server certificate, because the challenge certificate is self-signed.
 #[derive(Debug)]
 struct AcceptAnyCertificate(Arc<CryptoProvider>);
 

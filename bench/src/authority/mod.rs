@@ -26,20 +26,20 @@ use std::time::{Duration, SystemTime};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-/// The port of the loopback device at which daemons look for the authority. Clusters take no other address without TLS.
+/// The loopback port of the ACME server. Clusters accept only a loopback address without TLS.
 pub const PORT: u16 = 14000;
-/// The life of its certificates.
+/// The lifetime of issued certificates.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
 
-/// Tells whether the name has a record with the text.
+/// Returns whether the name has a TXT record with the given value.
 type HasRecord = Box<dyn Fn(&str, &str) -> bool + Send + Sync>;
 
-/// An authority with its root certificate, and everything that it knows.
+/// An ACME server with its root certificate and state.
 pub struct Authority {
     root: CertificateParams,
     root_pem: String,
     key: KeyPair,
-    /// The machine to which all hosts lead.
+    /// The machine that all hosts resolve to.
     machine: Ipv4Addr,
     has_record: HasRecord,
     known: Mutex<ServerState>,
@@ -47,14 +47,14 @@ pub struct Authority {
 
 #[derive(Default)]
 struct ServerState {
-    /// The digest of the account's key, with which each answer to a check ends.
+    /// The thumbprint of the account key, which is the suffix of every key authorization.
     thumb: String,
     orders: Vec<Order>,
-    /// Whether it says nothing about how to prove a host.
+    /// Whether responses to authorization requests are withheld.
     is_silent: bool,
-    /// The number of questions about that.
+    /// The number of authorization requests received.
     asked: usize,
-    /// It takes no orders, and wants to be left alone for so many seconds.
+    /// If set, orders are rejected with a `Retry-After` of this many seconds.
     busy_secs: Option<u64>,
 }
 
@@ -74,8 +74,8 @@ fn url(path: &str) -> String {
 }
 
 impl Authority {
-    /// An authority that looks for all hosts at one machine. `has_record` says whether the records of a host in DNS have the
-    /// answer in them.
+    /// Creates an ACME server that validates all hosts against one machine. `has_record` says whether a host's DNS
+    /// records contain the challenge response.
     ///
     /// # Errors
     /// If no key can be made.
@@ -92,7 +92,7 @@ impl Authority {
         Ok(Self { root, root_pem, key, machine, has_record, known: Mutex::default() })
     }
 
-    /// Answers daemons at [`PORT`] of a network, for good.
+    /// Serves daemons on [`PORT`] of one network, forever.
     pub async fn serve(self: Arc<Self>, listener: TcpListener) {
         while let Ok((stream, _)) = listener.accept().await {
             let authority = self.clone();
@@ -122,27 +122,27 @@ impl Authority {
         Ok((certificate.context("cannot create a certificate")?.pem(), key.serialize_pem()))
     }
 
-    /// The hosts for which it has taken orders.
+    /// The hosts for which it has accepted orders.
     pub fn orders(&self) -> Vec<String> {
         self.known().orders.iter().map(|order| order.host.clone()).collect()
     }
 
-    /// Keeps it from saying how to prove a host, or lets it go on.
+    /// Withholds responses to authorization requests, or resumes them.
     pub fn silence(&self, is_silent: bool) {
         self.known().is_silent = is_silent;
     }
 
-    /// Whether somebody has asked how to prove a host.
+    /// Whether a client has requested an authorization.
     pub fn was_asked(&self) -> bool {
         self.known().asked > 0
     }
 
-    /// Lets it give up all orders, as it does with those that take too long.
+    /// Invalidates all orders, as if they had expired.
     pub fn give_up(&self) {
         self.known().orders.iter_mut().for_each(|order| order.status = "invalid");
     }
 
-    /// Lets it refuse orders, and ask for a pause.
+    /// Makes it reject orders and ask clients to retry after `seconds`.
     pub fn be_busy(&self, seconds: u64) {
         self.known().busy_secs = Some(seconds);
     }
@@ -174,7 +174,7 @@ impl Authority {
         response.body(Full::new(body.into())).expect("the status and all fields are valid")
     }
 
-    /// Waits for as long as it is silent.
+    /// Waits while responses are withheld.
     async fn hesitate(&self) {
         self.known().asked += 1;
         while self.known().is_silent {
@@ -182,7 +182,7 @@ impl Authority {
         }
     }
 
-    /// Looks for the answer at the host of an order, and decides.
+    /// Validates the challenge at an order's host, and records the result.
     async fn check(&self, kind: &str, number: usize) {
         let host = self.known().orders.get(number).map(|order| order.host.clone());
         let Some(host) = host else { return };
@@ -206,7 +206,7 @@ fn part(body: &[u8], name: &str) -> Value {
     serde_json::from_slice(&part).unwrap_or_default()
 }
 
-/// The digest of a public key (RFC 7638).
+/// The JWK thumbprint of a public key (RFC 7638).
 fn thumb(key: &Value) -> String {
     let text = |name: &str| key[name].as_str().unwrap_or_default().to_owned();
     let (crv, kty, x, y) = (text("crv"), text("kty"), text("x"), text("y"));
@@ -218,14 +218,14 @@ fn token(number: usize) -> String {
     format!("token-{number}")
 }
 
-/// Lets a certificate be valid from now on.
+/// Sets a certificate's validity period, starting now.
 fn limit(params: &mut CertificateParams) {
     let now = SystemTime::now();
     params.not_before = (now - Duration::from_secs(3600)).into();
     params.not_after = (now + CERTIFICATE_LIFETIME).into();
 }
 
-/// Whether a machine has the expected answer for this token at a host.
+/// Whether a machine serves the expected HTTP-01 response for this token and host.
 async fn proves(machine: Ipv4Addr, host: &str, token: &str, expected: &str) -> io::Result<bool> {
     let mut stream = TcpStream::connect((machine, 80)).await?;
     let path = format!("/.well-known/acme-challenge/{token}");

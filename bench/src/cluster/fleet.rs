@@ -235,7 +235,7 @@ impl Agent {
         self.carry_out(effects);
     }
 
-    /// Pretends to carry out the effects. Their results are observed only after all of them.
+    /// Simulates the effects. Their results are observed only after all of them have run.
     fn carry_out(&mut self, effects: Vec<Effect>) {
         let mut effects = VecDeque::from(effects);
         let mut seen = VecDeque::new();

@@ -213,7 +213,7 @@ pub(crate) async fn drain(site: &Site, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// The processor time that the managers' processes have used.
+/// The CPU time that the managers' processes have used.
 struct Work {
     ticks: BTreeMap<String, u64>,
 }
@@ -229,7 +229,7 @@ impl Work {
         Ok(Self { ticks })
     }
 
-    /// Each manager's processor time since then, and its memory, as text.
+    /// Formats each manager's CPU time since this snapshot, and its memory usage.
     fn since(&self, site: &Site) -> Result<String> {
         let now = Self::begun(site)?;
         let mut words = Vec::new();

@@ -1,5 +1,4 @@
-//! Docker with the same program, by its command line: `docker run`, until the program has ended and its
-//! container is removed.
+//! Runs the same binary with `docker run`, until it has exited and its container is removed.
 
 use super::oci::Bundle;
 use super::program::{self, Stamp};

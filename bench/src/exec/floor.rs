@@ -54,8 +54,8 @@ fn start(root: &CStr, program: &CStr) -> Result<()> {
     let own = CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWPID | CloneFlags::CLONE_NEWNET;
     let own = own | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWUTS;
     let mut stack = vec![0; 64 * 1024];
-    // SAFETY: the copy shares this memory, but makes only system calls, on a stack of its own. This thread,
-    // the only one, is suspended until the copy has become another program or ended.
+    // SAFETY: the child shares this memory, but makes only system calls, on its own stack. This thread, the
+    // only one, is suspended until the child has called exec or exited.
     let child = unsafe {
         clone(Box::new(|| become_container(root, program)), &mut stack, flags | own, Some(libc::SIGCHLD))
     };

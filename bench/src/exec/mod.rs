@@ -1,9 +1,8 @@
-//! Containers alone, without a cluster: the time from the call to the program's first instruction, the rate
-//! for a hundred of them, and the memory of each shim; by this executor and, in turn, by the OCI runtimes that
-//! are installed.
+//! The container runtime without a cluster: the latency from the call to the first instruction, the throughput for
+//! 100 containers, and the memory of each shim. rswarm's executor alternates with the installed OCI runtimes.
 //!
-//! All of them use the unified hierarchy of control groups, without limits. On a machine that also has the old
-//! hierarchies, this process mounts a view of its own, which it can do only while it has one thread.
+//! All of them use cgroup v2, without limits. On a host that also has cgroup v1, this process mounts its own view
+//! of the hierarchy, which it can do only while it is single-threaded.
 
 mod docker;
 pub mod floor;
@@ -36,8 +35,8 @@ const HUNDREDS: usize = 3;
 /// How many containers run when their shims' memory is measured.
 const SHIMS: usize = 20;
 
-/// Gives this process a view of its own of the control groups, on a machine that has more than the unified
-/// hierarchy. Must be called while the process has only one thread.
+/// Gives this process its own view of the cgroups, on a host that has more than the unified hierarchy. Must be
+/// called while the process is single-threaded.
 pub fn prepare() -> Result<()> {
     let unified = Path::new("/sys/fs/cgroup/unified");
     if !unified.join("cgroup.procs").exists() {
@@ -84,7 +83,7 @@ fn made_in(parent: &Path) -> Result<PathBuf> {
 struct Site {
     base: PathBuf,
     image: PathBuf,
-    /// A separate runtime, which still works for the removal after everything else has been cancelled.
+    /// A separate runtime, so that cleanup still works after everything else has been canceled.
     runtime: Runtime,
     executor: Executor,
     floor: Floor,
@@ -289,7 +288,7 @@ impl Site {
         request
     }
 
-    /// A hundred containers from the call to their end, eight at a time. The runtimes take turns.
+    /// Runs 100 containers to completion, eight at a time. The runtimes take turns.
     fn hundreds(&mut self) -> Result<Vec<Figure>> {
         let everybody: Vec<By> = self.everybody().into_iter().filter(|by| !matches!(by, By::Floor)).collect();
         let mut rates: Vec<Samples> = everybody.iter().map(|_| Samples::default()).collect();
@@ -406,7 +405,7 @@ async fn start(executor: Executor, request: ContainerRequest) -> Result<i32> {
     Ok(executor.start(&id).await?.shim_pid)
 }
 
-/// Waits for the end of a container, and removes it.
+/// Waits for a container to exit, and removes it.
 async fn finish(executor: &Executor, id: &str) -> Result<()> {
     let exit = executor.wait(id).await?;
     ensure!(exit.code == 0, "the container exited with {exit:?}");

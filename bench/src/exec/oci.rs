@@ -1,5 +1,5 @@
-//! An OCI runtime with the same bundle, by its command line: `run`, until the program has ended. It has no
-//! shim and keeps no log, so it does less than this executor.
+//! Runs the same bundle with an OCI runtime's `run` command, until the process exits. The runtime has no shim and
+//! keeps no log, so it does less than rswarm's executor.
 
 use super::program::{self, Stamp};
 use crate::machine::installed;
@@ -95,19 +95,19 @@ impl Oci {
         Ok(())
     }
 
-    /// Removes the runtime's control groups.
+    /// Removes the runtime's cgroups.
     pub fn clear(&self) {
         let group = Path::new("/sys/fs/cgroup").join(format!("rswarm-bench-{}", self.name));
         let inside = fs::read_dir(&group).into_iter().flatten().flatten().map(|entry| entry.path());
-        // A runtime that failed to start a container may have left that container's control group.
+        // A runtime that failed to start a container may have left that container's cgroup behind.
         for left in inside.filter(|path| path.is_dir()).chain([group.clone()]) {
             let _ = fs::remove_dir(left);
         }
     }
 }
 
-/// Removes what the other runtimes cannot do here: limits that this view of the control groups lacks, and
-/// process limits that may not be raised. System call filters are not in the specification.
+/// Removes what the other runtimes cannot apply here: limits that this cgroup view lacks, and rlimits that may not
+/// be raised. The specification has no seccomp filter.
 fn adapted(mut spec: Value, root: &Path) -> Value {
     spec["root"]["path"] = json!(root);
     spec["process"]["rlimits"] = json!([]);

@@ -1,5 +1,5 @@
-//! The program whose start is timed. It reads the clock in its first instruction, writes the time to a named
-//! pipe, and ends, or stays if it was given an argument.
+//! The binary whose startup is timed. It first reads the clock, writes the time to a named pipe, and exits, or
+//! keeps running if it was given an argument.
 
 use anyhow::{Context, Result, ensure};
 use std::fs::{self, OpenOptions};
@@ -45,7 +45,7 @@ const CODE: &[u8] = &[
     0x0f, 0x05,                                 //       syscall
 ];
 
-/// The program as a file: a header, one segment, the code and the path.
+/// The ELF file: a header, one segment, the code and the path.
 #[cfg(target_arch = "x86_64")]
 fn file() -> Result<Vec<u8>> {
     const BASE: u64 = 0x40_0000;

@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// The length of each answer's body.
+/// The length of each response body.
 pub const BODY_BYTES: usize = 1024;
-/// The end of a head.
+/// The end of the request headers.
 const HEADERS_END: &[u8] = b"\r\n\r\n";
 
-/// Starts the program on a free port of the loopback device. It ends with its runtime.
+/// Starts the server on a free loopback port. It stops with its runtime.
 pub async fn start() -> Result<SocketAddr> {
     let listener = TcpListener::bind("127.0.0.1:0").await.context("there is no free port")?;
     let address = listener.local_addr()?;
@@ -28,7 +28,7 @@ async fn answer(mut stream: TcpStream) {
     let page = [head.as_bytes(), &[b'x'; BODY_BYTES]].concat();
     let mut request = Vec::with_capacity(4 << 10);
     while let Ok(1..) = stream.read_buf(&mut request).await {
-        // Proxies send the next request after the answer, and none has a body.
+        // Proxies do not pipeline requests, and no request has a body.
         if !request.ends_with(HEADERS_END) {
             continue;
         }

@@ -29,9 +29,9 @@ pub const NODES: u8 = 3;
 const CHANGES: usize = 10;
 /// The service whose route changes.
 const SERVICE: &str = "bench-route";
-/// How long all gateways may take to answer.
+/// The timeout for all gateways to respond.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long one answer may take.
+/// The timeout for one response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two requests to a gateway.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -62,7 +62,7 @@ pub async fn run(site: &Site, trials: usize) -> Result<Vec<Figure>> {
     Ok(figures.into_iter().flatten().collect())
 }
 
-/// Milliseconds until all gateways answer by a changed route.
+/// Milliseconds until all gateways serve a changed route.
 async fn changes(site: &Site, leader: &str, count: usize) -> Result<Samples> {
     // The cluster orders no certificates for hosts without a dot.
     let host = |number: usize| format!("change-{number}");
@@ -81,7 +81,7 @@ async fn changes(site: &Site, leader: &str, count: usize) -> Result<Samples> {
     Ok(samples)
 }
 
-/// Seconds until all gateways answer for a new service with a valid certificate.
+/// Seconds until all gateways serve a new service with a valid certificate.
 async fn certificates(site: &Site, leader: &str, trials: usize) -> Result<Samples> {
     let machine = site.names().last().context("a lab has a node")?;
     let authority = Arc::new(Authority::new(site.address(machine)?, |_, _| false)?);
@@ -114,7 +114,7 @@ async fn certificates(site: &Site, leader: &str, trials: usize) -> Result<Sample
     Ok(samples)
 }
 
-/// A service of one task that answers for a host.
+/// A single-task service with a route for `host`.
 fn routed(name: &str, host: &str) -> Result<ServiceSpec> {
     let route: HttpRoute = host.parse()?;
     let mut spec = demo_service(name, 1);
@@ -122,14 +122,14 @@ fn routed(name: &str, host: &str) -> Result<ServiceSpec> {
     Ok(spec)
 }
 
-/// The settings of clients that trust only this authority.
+/// A TLS client configuration that trusts only this CA.
 fn trusting(authority: &Authority) -> Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority.root_pem().as_bytes())?)?;
     config(&roots, "http/1.1")
 }
 
-/// Waits until a task answers for this host through the gateway of each node, over TLS if there are settings for it.
+/// Waits until a task responds for `host` through every node's gateway, over TLS if `tls` is set.
 async fn answered(site: &Site, host: &str, tls: Option<&Arc<ClientConfig>>) -> Result<()> {
     let port = PORTS[usize::from(tls.is_some())];
     let asked = site.names().iter().map(|node| async move {
@@ -146,7 +146,7 @@ async fn answered(site: &Site, host: &str, tls: Option<&Arc<ClientConfig>>) -> R
     Ok(())
 }
 
-/// Whether a task answers for this host through a gateway.
+/// Whether a task responds for `host` through a gateway.
 async fn is_answered(gateway: SocketAddr, host: &str, tls: Option<&Arc<ClientConfig>>) -> bool {
     matches!(timeout(RESPONSE_TIMEOUT, ask(gateway, host, tls)).await, Ok(Ok(true)))
 }
@@ -162,7 +162,7 @@ async fn ask(gateway: SocketAddr, host: &str, tls: Option<&Arc<ClientConfig>>) -
     }
 }
 
-/// Whether the answer to a request on this connection is a success.
+/// Whether a request on this connection gets a successful response.
 async fn succeeds(mut stream: impl AsyncRead + AsyncWrite + Unpin, host: &str) -> Result<bool> {
     let request = format!("GET / HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;

@@ -23,9 +23,9 @@ use tokio_rustls::client::TlsStream;
 
 /// The host that all requests name.
 pub const HOST: &str = "bench.test";
-/// The number of connections of HTTP/1.1.
+/// The number of HTTP/1.1 connections.
 const CONNECTIONS: usize = 64;
-/// The number of connections of HTTP/2, and of the requests at once on each.
+/// The number of HTTP/2 connections, and of concurrent requests on each.
 const HTTP2_CONNECTIONS: usize = 2;
 const STREAMS: usize = 100;
 /// The number of clients that make a new connection for each request.
@@ -34,7 +34,7 @@ const RECONNECTING_CLIENTS: usize = 16;
 const WARM_UP: Duration = Duration::from_millis(500);
 /// How long one request may take.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The end of a head.
+/// The end of the response headers.
 const HEADERS_END: &[u8] = b"\r\n\r\n";
 
 /// The kinds of load.
@@ -50,7 +50,7 @@ pub enum Load {
     Handshakes,
 }
 
-/// The clients of all proxies, with their settings for TLS by the protocol after that.
+/// The clients for all proxies, with a TLS configuration for each ALPN protocol.
 #[derive(Clone)]
 pub struct Clients {
     http1: Arc<ClientConfig>,
@@ -72,8 +72,8 @@ impl Clients {
         Ok(Self { http1: config(&roots, "http/1.1")?, http2: config(&roots, "h2")? })
     }
 
-    /// Puts a load on a proxy for a while. `used` reads the proxy's processor time in seconds; the result is the number of
-    /// requests in each of these seconds.
+    /// Puts a proxy under load for a while. `used` reads the proxy's CPU time in seconds; the result is the number of
+    /// requests per CPU second.
     pub async fn load(
         &self,
         load: Load,
@@ -144,7 +144,7 @@ impl Clients {
         Ok(())
     }
 
-    /// Opens web sockets through a proxy, and returns them.
+    /// Opens WebSockets through a proxy, and returns them.
     pub async fn sockets(&self, ports: Ports, count: usize) -> Result<Vec<TcpStream>> {
         let mut sockets = Vec::with_capacity(count);
         for _ in 0..count {
@@ -165,7 +165,7 @@ impl Clients {
 }
 
 impl Progress {
-    /// Whether to ask again.
+    /// Whether to send another request.
     fn goes_on(&self) -> bool {
         !self.is_over.load(Ordering::Relaxed)
     }
@@ -175,14 +175,14 @@ impl Progress {
     }
 }
 
-/// The settings of clients that trust these authorities, and speak this protocol over TLS.
+/// A TLS client configuration that trusts `roots` and offers `protocol` through ALPN.
 pub fn config(roots: &RootCertStore, protocol: &str) -> Result<Arc<ClientConfig>> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider);
     let config = config.with_protocol_versions(&[&rustls::version::TLS13])?;
     let mut config = config.with_root_certificates(roots.clone()).with_no_client_auth();
     config.alpn_protocols = vec![protocol.into()];
-    // Each handshake is a whole one.
+    // Force a full handshake every time.
     config.resumption = Resumption::disabled();
     Ok(Arc::new(config))
 }
@@ -199,7 +199,7 @@ async fn connect_tls(address: SocketAddr, config: &Arc<ClientConfig>) -> Result<
     connected.await.context("no TLS")
 }
 
-/// Sends a request, and waits for its whole answer.
+/// Sends a request, and waits for the complete response.
 async fn request(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), answer: &mut Vec<u8>) -> Result<()> {
     let exchange = async {
         stream.write_all(format!("GET / HTTP/1.1\r\nhost: {HOST}\r\n\r\n").as_bytes()).await?;

@@ -27,9 +27,9 @@ use tokio::runtime::Runtime;
 
 /// How long each load lasts.
 const LOAD_DURATION: Duration = Duration::from_secs(3);
-/// The number of idle web sockets; each takes two files of a process.
+/// The number of idle WebSockets; each takes two file descriptors in a process.
 const SOCKETS: u64 = 10_000;
-/// The files that a process needs for other things.
+/// The file descriptors that a process needs for other purposes.
 const OTHER_FILES: u64 = 200;
 /// The shares of the peers' speed that the gateway should reach: nginx, Traefik, Caddy.
 const TARGETS: [&str; 3] = [">=0.8", ">=2.5", ">=1.5"];
@@ -39,7 +39,7 @@ struct Goals {
     load: Load,
     what: &'static str,
     own: &'static str,
-    /// Beside nginx, Traefik and Caddy.
+    /// Relative to nginx, Traefik and Caddy.
     beside: [&'static str; 3],
 }
 
@@ -74,7 +74,7 @@ const GOALS: [Goals; 4] = [
     },
 ];
 
-/// Measures all proxies `trials` times. Blocks. Once interrupted, it ends with the present proxy.
+/// Measures all proxies `trials` times. Blocks. If interrupted, it stops after the current proxy.
 pub fn run(trials: usize, interrupted: Arc<AtomicBool>) -> Result<Vec<Figure>> {
     let directory = Directory::new()?;
     let made = rcgen::generate_simple_self_signed([HOST.to_owned()]).context("cannot make a certificate")?;
@@ -143,7 +143,7 @@ impl Bench {
         Ok(speeds)
     }
 
-    /// The memory of a gateway with many idle web sockets. `None` if this process may open far too few files.
+    /// The memory usage of a gateway with many idle WebSockets. `None` if the open file limit is far too low.
     fn sockets(&self) -> Result<Option<Figure>> {
         let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
         let count = (most.saturating_sub(OTHER_FILES) / 2).min(SOCKETS);
@@ -171,7 +171,7 @@ impl Bench {
     }
 }
 
-/// A directory that is removed in the end.
+/// A directory that is removed on drop.
 struct Directory(PathBuf);
 
 impl Directory {

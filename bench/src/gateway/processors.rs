@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
 
-/// The division of the processors.
+/// The split of the CPUs between the proxy and everything else.
 pub struct Processors {
     all: CpuSet,
     proxy: CpuSet,
@@ -12,7 +12,7 @@ pub struct Processors {
 }
 
 impl Processors {
-    /// Leaves the first processor to the proxy. If there is no other, all share it.
+    /// Reserves the first CPU for the proxy. If there is only one, everything shares it.
     pub fn divide() -> Result<Self> {
         let all = sched_getaffinity(Pid::from_raw(0)).context("cannot get the CPU affinity")?;
         let (mut proxy, mut others) = (CpuSet::new(), CpuSet::new());
@@ -26,12 +26,12 @@ impl Processors {
         Ok(Self { all, proxy, others })
     }
 
-    /// Calls `act` on the proxy's processor. A process that it starts stays there.
+    /// Calls `act` on the proxy's CPU. Processes that it starts inherit the affinity.
     pub fn of_proxy<T>(&self, act: impl FnOnce() -> T) -> Result<T> {
         self.on(&self.proxy, act)
     }
 
-    /// Calls `act` on the other processors. Threads that it starts stay there.
+    /// Calls `act` on the other CPUs. Threads that it starts inherit the affinity.
     pub fn of_others<T>(&self, act: impl FnOnce() -> T) -> Result<T> {
         self.on(&self.others, act)
     }

@@ -19,11 +19,11 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
-/// The command of a process that is a gateway and nothing else.
+/// The hidden command that runs a standalone gateway.
 const COMMAND: &str = "bench-gateway";
-/// How long a proxy may take until it answers.
+/// The timeout for a proxy to start responding.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
-/// Open connections to the program behind the proxy that are kept.
+/// The number of keep-alive connections to the upstream.
 const KEEPALIVE_CONNECTIONS: u32 = 256;
 
 /// A kind of proxy.
@@ -47,17 +47,17 @@ pub struct Ports {
 pub struct Site {
     /// A directory with `cert.pem` and `key.pem`.
     pub directory: PathBuf,
-    /// The program behind the proxies.
+    /// The upstream server.
     pub backend: SocketAddr,
 }
 
-/// A running proxy, which ends when this value is dropped.
+/// A running proxy, which is stopped on drop.
 pub struct Proxy {
     child: Child,
     pub ports: Ports,
 }
 
-/// The orders for a process that is a gateway.
+/// The configuration of a standalone gateway process.
 #[derive(Serialize, Deserialize)]
 struct Orders {
     ports: Ports,
@@ -120,7 +120,7 @@ impl ProxyKind {
 }
 
 impl Proxy {
-    /// Starts a proxy on the processor for it, and waits until it passes requests on.
+    /// Starts a proxy on its reserved CPU, and waits until it forwards requests.
     pub fn start(make: ProxyKind, site: &Site, processors: &Processors) -> Result<Self> {
         let ports = Ports { plain: free()?, tls: free()? };
         let log = site.directory.join(format!("{}.log", make.name()));
@@ -151,7 +151,7 @@ impl Proxy {
         Ok(i32::try_from(self.child.id())?)
     }
 
-    /// The processor time that the proxy has used until now, in seconds.
+    /// The CPU time that the proxy has used so far, in seconds.
     pub fn used(&self) -> Result<f64> {
         Ok(usage(self.id()?)?.ticks as f64 / TICKS_PER_SECOND)
     }
@@ -171,7 +171,7 @@ impl Drop for Proxy {
     }
 }
 
-/// Whether a request gets the answer of the program behind the proxy. Traefik listens before it has read its routes.
+/// Whether a request gets the upstream's response. Traefik listens before it has loaded its routes.
 fn passes_on(port: SocketAddr) -> io::Result<bool> {
     let mut stream = TcpStream::connect(port)?;
     stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
@@ -181,7 +181,7 @@ fn passes_on(port: SocketAddr) -> io::Result<bool> {
     Ok(start.ends_with(b" 200"))
 }
 
-/// An address of the loopback device at which nobody listens.
+/// A free loopback address and port.
 fn free() -> Result<SocketAddr> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("there is no free port")?;
     Ok(listener.local_addr()?)
@@ -201,7 +201,7 @@ fn table(site: &Site) -> Result<Table> {
     Ok(Table { services: vec![service], certificates, ..Table::default() })
 }
 
-/// Without other processes, so that all of nginx's time is that of the process that was started.
+/// The nginx configuration. It uses a single process, so that all CPU time is attributed to that process.
 fn nginx(site: &Site, ports: Ports) -> String {
     let (at, backend, Ports { plain, tls }) = (site.directory.display(), site.backend, ports);
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
@@ -238,7 +238,7 @@ fn traefik(site: &Site) -> serde_json::Value {
     })
 }
 
-/// Without its own interface, and without certificates from elsewhere.
+/// The Caddy configuration, without the admin API and without automatic certificates.
 fn caddy(site: &Site, ports: Ports) -> serde_json::Value {
     let (certificate, key) = (site.directory.join("cert.pem"), site.directory.join("key.pem"));
     let server = |port: SocketAddr| {
@@ -283,7 +283,7 @@ fn serve(orders: &Path) -> Result<()> {
     runtime.block_on(answer(ports, table))
 }
 
-/// Is a gateway, for good.
+/// Runs a gateway forever.
 async fn answer(ports: Ports, table: Table) -> Result<()> {
     let gateway = Gateway::new(Connector::Direct, ClientTimeouts::default());
     gateway.apply(&table);

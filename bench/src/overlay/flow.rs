@@ -1,5 +1,5 @@
-//! Traffic between two network namespaces: TCP streams at full speed, small requests and answers one after
-//! another, and new connections at a steady rate.
+//! Traffic between two network namespaces: TCP streams at full speed, small sequential round trips, and new
+//! connections at a steady rate.
 
 use anyhow::{Context, Result, anyhow};
 use nix::sched::{CpuSet, sched_setaffinity};
@@ -17,15 +17,15 @@ use tokio_util::sync::CancellationToken;
 
 /// Bytes in one read or write of the stream.
 const CHUNK: usize = 256 << 10;
-/// Bytes in a request, and in its answer.
+/// The size of a request and of its response, in bytes.
 const REQUEST_BYTES: usize = 64;
 /// The time limit of each operation.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The conditions of bulk traffic that are chosen; the kernel decides about the others.
+/// The controlled conditions of bulk traffic; the rest is left to the kernel.
 #[derive(Clone, Copy, Default)]
 pub struct Conditions {
-    /// The processors of the sender and of the receiver.
+    /// The CPUs of the sender and of the receiver.
     pub processors: Option<[CpuSet; 2]>,
     /// The congestion control of both ends.
     pub congestion_control: Option<&'static str>,
@@ -46,7 +46,7 @@ impl Conditions {
             .with_context(|| format!("cannot use {name} as congestion control"))
     }
 
-    /// Puts the calling thread, which is the sender (0) or the receiver (1), on its processor.
+    /// Pins the calling thread, which is the sender (0) or the receiver (1), to its CPU.
     fn settle(&self, end: usize) -> Result<()> {
         let Some(processors) = &self.processors else { return Ok(()) };
         sched_setaffinity(Pid::from_raw(0), &processors[end]).context("cannot set the CPU affinity")
@@ -121,7 +121,7 @@ impl Ends {
         })
     }
 
-    /// Sends requests for `lasting`, and waits for each answer. Returns the time of each, in microseconds.
+    /// Sends sequential requests for `lasting`. Returns each round-trip time, in microseconds.
     pub fn round_trips(&self, lasting: Duration) -> Result<Vec<f64>> {
         let (mut client, mut server) = self.connect()?;
         thread::scope(|scope| {

@@ -1,5 +1,5 @@
-//! The overlay, measured in network namespaces without a cluster: throughput and processor time beside the
-//! kernel's VXLAN, what a lost node costs its clients, and memory.
+//! The overlay, measured in network namespaces without a cluster: throughput and CPU time compared with the
+//! kernel's VXLAN, the impact of a node failure on clients, and memory usage.
 
 mod flow;
 mod loss;

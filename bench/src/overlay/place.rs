@@ -1,5 +1,5 @@
-//! Machines for measuring: network namespaces with the real overlay in them. Outside of this process there are
-//! only the pins of the namespaces, in one directory, which is removed at the end.
+//! Benchmark machines: network namespaces that run the real overlay. The only state outside this process is a
+//! directory of namespace bind mounts (pins), which is removed at the end.
 
 use super::flow;
 use anyhow::{Context, Result, anyhow};
@@ -61,7 +61,7 @@ impl Machine {
         self.block_on_boxed(Box::pin(future))
     }
 
-    /// The runtime contains a future's code once for each of the ways in which it may wait, so the future is boxed.
+    /// Boxes the future, because the runtime would otherwise instantiate its code once for each way of blocking.
     fn block_on_boxed<T: Send>(&self, future: BoxFuture<'_, T>) -> Result<T> {
         Ok(self.netns.run(|| self.runtime.block_on(future))?)
     }
@@ -103,11 +103,11 @@ pub fn default_route(machine: &Machine, netns: &Netns, gateway: Ipv4Addr) -> Res
     })
 }
 
-/// The authority that signs the nodes' certificates.
+/// The CA that signs the nodes' certificates.
 pub struct Authority(ca::Root);
 
 impl Authority {
-    /// Generates a new authority.
+    /// Generates a new CA.
     pub fn new() -> Result<Self> {
         ca::Root::generate(CLUSTER, SystemTime::now()).map(Self)
     }

@@ -14,7 +14,7 @@ use std::os::fd::OwnedFd;
 use std::time::Instant;
 
 const DEVICE: &str = "w0";
-/// The most packets that are read from one end in a turn.
+/// The maximum number of packets read from one end per iteration.
 const READS: usize = 64;
 
 /// A wire, which carries packets until this value is dropped.

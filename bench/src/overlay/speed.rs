@@ -1,6 +1,5 @@
-//! Speed and processor time of the same traffic by a plain route, by the kernel's VXLAN in plain text as
-//! Docker uses it (a bridge on each machine), by the overlay, and by `wireguard-go` if
-//! it is installed, in turn.
+//! Throughput and CPU time of the same traffic over a plain route, the kernel's unencrypted VXLAN as Docker uses it
+//! (a bridge on each machine), the overlay, and `wireguard-go` if it is installed.
 
 use super::flow::{Conditions, Ends};
 use super::place::{self, Authority, Machine, Node, Pins};
@@ -101,7 +100,7 @@ fn wire_address(machine: usize) -> Ipv4Addr {
 }
 
 impl Site {
-    /// A site whose wires have the faults of `link`. It has to end before the directory of its `pins`.
+    /// A site whose links have the faults of `link`. It must be dropped before `pins`.
     fn build(link: Link, pins: &Pins) -> Result<Self> {
         let (machines, wire) = joined_machines(link)?;
         let route = by_route(&machines).context("plain route")?;
@@ -120,8 +119,8 @@ impl Site {
         })
     }
 
-    /// Seconds of processor time used until now: by this process with both ends of the traffic, by the
-    /// kernel's threads for packets, and by the `wireguard-go` programs.
+    /// The CPU seconds used so far by this process (both ends of the traffic), by the kernel's packet processing
+    /// threads, and by the `wireguard-go` processes.
     fn processor_time(&self) -> Result<f64> {
         let usage = getrusage(UsageWho::RUSAGE_SELF).context("cannot get the CPU time")?;
         let own = (usage.user_time() + usage.system_time()).num_microseconds() as f64 / 1e6;
@@ -130,7 +129,7 @@ impl Site {
         Ok(own + others as f64 / ticks as f64)
     }
 
-    /// Speed and price of one stream by a network.
+    /// The throughput and CPU cost of one stream over a network.
     fn stream(&self, way: NetworkKind, conditions: &Conditions) -> Result<Stream> {
         let ends = &self.ends[way as usize];
         let data_threads: &[Pid] = match way {
@@ -148,14 +147,14 @@ impl Site {
         })
     }
 
-    /// The median time of a question and its answer by a network, in microseconds.
+    /// The median round-trip time over a network, in microseconds.
     fn round_trip(&self, way: NetworkKind) -> Result<f64> {
         let trips: Samples = self.ends[way as usize].round_trips(REQUEST_DURATION)?.into_iter().collect();
         trips.median().context("no response was received")
     }
 }
 
-/// Two machines, and the wire between them if the kernel alone cannot be that.
+/// Two connected machines, and the userspace link between them if a veth pair is not enough.
 fn joined_machines(link: Link) -> Result<([Machine; 2], Option<LossyLink>)> {
     let machines = [Machine::new()?, Machine::new()?];
     if !link.is_whole() {

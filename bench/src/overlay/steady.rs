@@ -17,18 +17,18 @@ const DATA_THREAD: &str = "overlay";
 /// How long a thread may take to appear under its name.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Speed and price of a stream.
+/// The throughput and CPU cost of a stream.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Stream {
     /// Megabits a second.
     pub mbit: f64,
-    /// Seconds of processor time for each gigabyte.
+    /// CPU seconds per gigabyte.
     pub cpu_s_per_gb: f64,
 }
 
 /// Measurements under the same conditions.
 pub struct Row {
-    /// A description for people.
+    /// A human-readable description.
     pub name: &'static str,
     pub conditions: Conditions,
     /// The faults of the wire, in each direction.
@@ -101,7 +101,7 @@ pub fn rows() -> Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// The first two processors that this program may use.
+/// The first two CPUs that this process may use.
 fn two_processors() -> Result<Option<[CpuSet; 2]>> {
     let all = sched_getaffinity(Pid::from_raw(0)).context("cannot get the CPU affinity")?;
     let mut numbers = (0..CpuSet::count()).filter(|number| all.is_set(*number).unwrap_or(false));
@@ -112,15 +112,15 @@ fn two_processors() -> Result<Option<[CpuSet; 2]>> {
     Ok(Some([one, other]))
 }
 
-/// Data threads that stay on their processors until this value is dropped.
+/// Data threads that stay pinned to their CPUs until this value is dropped.
 pub struct Pinned<'t> {
     threads: &'t [Pid],
     all: CpuSet,
 }
 
 impl<'t> Pinned<'t> {
-    /// Puts the threads between sender and receiver on the processors of `conditions` in turn, so that no
-    /// thread shares one with the next. Without processors in the conditions, the threads are left alone.
+    /// Pins the threads between sender and receiver alternately to the CPUs of `conditions`, so that adjacent threads
+    /// never share one. Does nothing if `conditions` specifies no CPUs.
     pub fn new(threads: &'t [Pid], conditions: &Conditions) -> Result<Self> {
         let all = sched_getaffinity(Pid::from_raw(0)).context("cannot get the CPU affinity")?;
         let Some([of_sender, of_receiver]) = conditions.processors else {

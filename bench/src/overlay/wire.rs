@@ -1,5 +1,5 @@
-//! The offload features of a link. A veth has all of them, which the network card of a rented machine does
-//! not; here a veth gets the features of such a card.
+//! The offload features of a link. A veth supports all of them, unlike a typical cloud NIC, so this module restricts
+//! a veth to the features of such a NIC.
 
 use anyhow::{Context, Result};
 use rswarm_netoverlay::device::netns::Netns;
@@ -19,7 +19,7 @@ const ETHTOOL_SET_FEATURES: u32 = 0x3b;
 const SET_OF_FEATURES: u32 = 4;
 const SIOCETHTOOL: libc::c_ulong = 0x8946;
 
-/// Features that a plain card leaves to the processor.
+/// Features that a basic NIC leaves to the CPU.
 const OFF: [&str; 7] = [
     "tx-tcp-segmentation",
     "tx-tcp6-segmentation",

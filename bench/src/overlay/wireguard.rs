@@ -70,7 +70,7 @@ impl Tunnel {
         Ok((tunnel, Ends { from, to, address: address(1, 2) }))
     }
 
-    /// Processor time that both ends of the tunnel have used until now, in clock ticks.
+    /// The CPU time that both ends of the tunnel have used so far, in clock ticks.
     pub fn ticks(&self) -> Result<u64> {
         let each = self.0.iter().map(|end| Ok(process::usage(i32::try_from(end.process.id())?)?.ticks));
         each.sum()

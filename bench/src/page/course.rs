@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Notes the lengths of slow frames in each document. Simulated nodes have neither output nor a history, and nothing listens
-/// at their addresses, so nobody asks for these. In place of their output come 200,000 lines, in pieces as from the server.
+/// Records the durations of slow frames in each document. Simulated nodes have no logs or history, and nothing listens
+/// at their addresses, so those requests are stubbed out. Logs are replaced by 200,000 lines, chunked as by the server.
 const WATCH: &str = r"
     window.slow = [];
     window.watcher = new PerformanceObserver((list) => slow.push(...list.getEntries()));
@@ -39,7 +39,7 @@ const SEARCH: &str = "(() => {
 /// The longest frame since the last time, in milliseconds.
 const LONGEST: &str =
     "Math.max(0, ...slow.splice(0).concat(watcher.takeRecords()).map((frame) => frame.duration))";
-/// The browser tells only of frames that take this long or longer.
+/// The browser reports only frames that take at least this long.
 const SLOW_MS: f64 = 50.0;
 /// The time in which changes arrive at each screen.
 const WATCHED: Duration = Duration::from_secs(6);
@@ -47,7 +47,7 @@ const WATCHED: Duration = Duration::from_secs(6);
 /// Everything that the browser needs.
 pub(super) struct Course {
     pub(super) profile: PathBuf,
-    /// The page's address, with its word.
+    /// The URL of the web UI, with its one-time token.
     pub(super) address: String,
     pub(super) trials: usize,
     pub(super) interrupted: Arc<AtomicBool>,
@@ -69,7 +69,7 @@ impl Course {
         let mut frames = Frames::default();
         let (server, _) = self.address.split_once("/#").context("the address has no word")?;
         for trial in 0..self.trials {
-            // The word works once; then the browser has a cookie. Another address makes it load the page again.
+            // The token works once; then the browser has a cookie. A different URL forces a reload.
             browser.open(&if trial == 0 { self.address.clone() } else { format!("{server}/?{trial}") })?;
             browser.until("document.querySelectorAll('.map li').length > 1")?;
             self.watch(&mut browser, "the first screen", &mut frames)?;

@@ -25,10 +25,10 @@ const REPLICAS: u32 = 10;
 const CHANGE_EVERY: Duration = Duration::from_secs(1);
 /// The number of viewers whose cost is measured.
 const VIEWERS: usize = 10;
-/// The time for the consequences of a start to end.
+/// How long to wait for the cluster to settle after tasks start.
 const SETTLE: Duration = Duration::from_secs(10);
 
-/// Goes through the screens `trials` times, and has the page watched for `seconds`.
+/// Visits the screens `trials` times, and has viewers watch the web UI for `seconds`.
 pub async fn run(
     site: &Site,
     size: Size,
@@ -123,7 +123,7 @@ async fn measure(
     Ok(figures.into_iter().flatten().collect())
 }
 
-/// Changes the cluster again and again. Ends only with an error.
+/// Changes the cluster repeatedly. Returns only on error.
 async fn pulse(site: &Site, front: &str) -> anyhow::Error {
     let mut replicas = REPLICAS;
     loop {

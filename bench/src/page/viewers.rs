@@ -18,12 +18,12 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
-/// A running `rswarm ui`, which ends with this value.
+/// A running `rswarm ui`, which is stopped on drop.
 pub(super) struct Server {
     process: Child,
     /// The host and the port.
     host: String,
-    /// The word that works once.
+    /// The one-time token.
     word: String,
 }
 
@@ -81,7 +81,7 @@ pub(super) struct Viewers {
 }
 
 impl Viewers {
-    /// Opens the page `count` times with the server's word, so no browser can use it any more.
+    /// Opens the web UI `count` times with the server's one-time token, which a browser can then no longer use.
     pub(super) async fn open(server: &Server, count: usize) -> Result<Self> {
         let (_, entered) = server.ask(Method::POST, "/enter", "", server.word.clone()).await?;
         let cookie = entered.headers().get(SET_COOKIE).context("there is no cookie")?.to_str()?;

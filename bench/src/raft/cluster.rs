@@ -105,7 +105,7 @@ impl Cluster {
         Ok(Outcome { done, failed, per_second, p50_ms: next(), p99_ms: next() })
     }
 
-    /// Sends an order to a member, and waits for its answer.
+    /// Sends a command to a member, and waits for its response.
     pub async fn order(&mut self, at: usize, order: &Order) -> Result<Vec<f64>> {
         let member = self.members.get_mut(at).context("there is no such member")?;
         let (orders, answers) = member.orders.as_mut().context("etcd does not accept benchmark commands")?;

@@ -1,4 +1,4 @@
-//! Whether an undisturbed cluster keeps its leader while the machine's processors are busy.
+//! Whether an undisturbed cluster keeps its leader while the machine's CPUs are busy.
 
 use super::cluster::{Cluster, Implementation, MEMBERS};
 use super::load::steady;
@@ -16,7 +16,7 @@ const RATE: u32 = 100;
 /// The pause between two checks of the members.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Watches for `seconds`, while `hogs` threads for each processor keep it busy.
+/// Observes the cluster for `seconds`, with `hogs` busy threads per CPU.
 pub async fn run(seconds: u64, hogs: usize) -> Result<Vec<Figure>> {
     let scratch = Scratch::new()?;
     let me = std::env::current_exe().context("cannot find this program")?;
@@ -72,20 +72,20 @@ async fn terms(cluster: &mut Cluster) -> Result<u64> {
     Ok(latest)
 }
 
-/// The total idle time of all processors, in clock ticks.
+/// The total idle time of all CPUs, in clock ticks.
 fn idle_ticks() -> Result<u64> {
     let stat = std::fs::read_to_string("/proc/stat").context("cannot read /proc/stat")?;
     idle_of(&stat).context("/proc/stat does not say how long the processors were idle")
 }
 
-/// The sum of the fields for idle time and for waiting for a disk.
+/// The sum of the idle and iowait fields.
 fn idle_of(stat: &str) -> Option<u64> {
     let line = stat.lines().find_map(|line| line.strip_prefix("cpu "))?;
     let mut fields = line.split_whitespace().skip(3).map(str::parse::<u64>);
     Some(fields.next()?.ok()? + fields.next()?.ok()?)
 }
 
-/// Threads that keep all processors busy, until this value is dropped.
+/// Threads that keep all CPUs busy until this value is dropped.
 struct Hogs(Arc<AtomicBool>);
 
 impl Hogs {

@@ -1,5 +1,5 @@
-//! The cost of adding a manager with an empty disk, while clients go on writing: the log no longer holds the
-//! whole state, so the state is sent as a snapshot.
+//! The cost of adding a manager with an empty disk while clients keep writing. The log no longer holds the whole
+//! state, so the state is sent as a snapshot.
 
 use super::cluster::{Cluster, Implementation, NEWCOMER};
 use super::load::steady;

@@ -167,7 +167,7 @@ pub async fn fill(log: &Arc<Log>, keys: u64, bytes: usize) -> Result<usize> {
     Ok(failures)
 }
 
-/// Writes at a steady rate over these connections, whether or not earlier ones were answered.
+/// Writes at a steady rate over these connections, whether or not earlier writes have completed.
 pub fn steady(channels: Vec<Channel>, per_second: u32) -> Stream {
     let noise = Mutex::new(XorShift::new(0));
     Stream::every(Duration::from_secs(1) / per_second, move |number| {

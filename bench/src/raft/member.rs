@@ -82,11 +82,11 @@ impl Papers {
 }
 
 impl MemberArgs {
-    /// Runs until standard input ends. Each line of it is an [`Order`]; each answer is one line on standard
+    /// Runs until standard input is closed. Each input line is an [`Order`], and each response is one line on standard
     /// output.
     pub fn run(self) -> ExitCode {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-        // The runtime contains a future's code once for each of the ways in which it may wait, so the future is boxed.
+        // Box the future, because the runtime would otherwise instantiate its code once for each way of blocking.
         let served: LocalBoxFuture<'static, Result<()>> = Box::pin(self.serve());
         match runtime.context("cannot start").and_then(|runtime| runtime.block_on(served)) {
             Ok(()) => ExitCode::SUCCESS,
@@ -213,8 +213,7 @@ impl Kv for Front {
 impl Maintenance for Front {
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         let status = self.log.status();
-        // A leader counts only when all members vote, as before that the cluster is not yet the one to
-        // measure.
+        // Report a leader only once all members are voters; until then, the cluster is not ready to be measured.
         let leader = status.leader.filter(|_| status.voters.len() >= MEMBERS).map_or(0, |leader| leader.id.0);
         Ok(Response::new(StatusResponse {
             header: self.header(status.applied),

@@ -1,6 +1,5 @@
-//! The replicated log beside etcd: three members each on loopback, with the same client, a sync for every
-//! write, and certificates on both sides. The two are measured in turn, and the result is their ratio within a
-//! round.
+//! The Raft log compared with etcd: three members each on loopback, with the same client, a sync for every write,
+//! and mutual TLS. The two are measured alternately, and the result is their ratio within a round.
 
 mod cluster;
 pub mod elections;

@@ -11,14 +11,14 @@ use std::time::Duration;
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum Order {
-    /// Propose for a while, from several writers in this process. The answer: successes, failures, median and
-    /// 99th percentile in milliseconds.
+    /// Propose for a while, from several writers in this process. Responds with the successes, the failures, and the
+    /// median and 99th percentile latency in milliseconds.
     Propose { writers: usize, window: Window },
-    /// Set many keys, each to so many bytes. The answer: the number of failures.
+    /// Set `keys` keys to values of `bytes` bytes. Responds with the number of failures.
     Fill { keys: u64, bytes: usize },
-    /// Make the member with this number a voter. The answer: how long that took, in milliseconds.
+    /// Make the member with this number a voter. Responds with the time taken, in milliseconds.
     Add { number: usize, addr: SocketAddr },
-    /// Report the member's state. The answer: a [`MemberStatus`].
+    /// Report the member's state. Responds with a [`MemberStatus`].
     MemberStatus,
 }
 
@@ -84,12 +84,12 @@ pub struct MemberStatus {
 }
 
 impl MemberStatus {
-    /// The state as an answer.
+    /// Encodes the state as a response.
     pub fn numbers(self) -> [u64; 6] {
         [self.leader, self.term, self.applied, self.snapshot, self.voters, self.keys]
     }
 
-    /// The state from an answer.
+    /// Decodes the state from a response.
     pub fn read(numbers: &[f64]) -> Self {
         let at = |at: usize| numbers.get(at).map_or(0, |number| *number as u64);
         Self { leader: at(0), term: at(1), applied: at(2), snapshot: at(3), voters: at(4), keys: at(5) }

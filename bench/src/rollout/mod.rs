@@ -29,9 +29,8 @@ struct Case {
     busy: Samples,
 }
 
-/// Measures `trials` times under three conditions: a registry behind a slow line; a fast registry, and nodes
-/// that each have a share of the processors to themselves, like separate machines; a fast registry, and nodes
-/// that share all processors.
+/// Measures `trials` times under three conditions: a registry behind a slow link; a fast registry, and nodes that
+/// each have a dedicated CPU share, like separate machines; a fast registry, and nodes that share all CPUs.
 pub async fn run(site: &Site, trials: usize) -> Result<Vec<Figure>> {
     let registry = Registry::open(site)?;
     let processors = u32::try_from(available_parallelism()?.get())?;
@@ -91,7 +90,7 @@ pub async fn run(site: &Site, trials: usize) -> Result<Vec<Figure>> {
 struct Pulled {
     /// Seconds until the last node had its image.
     seconds: f64,
-    /// The mean processor time of a node, in seconds.
+    /// The mean CPU time of a node, in seconds.
     busy: f64,
     /// Blobs that the registry sent more than once.
     repeated: usize,

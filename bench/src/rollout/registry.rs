@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 /// Random bytes at the start of each layer.
 const NEW: usize = 32;
-/// Bytes that are sent in one piece.
+/// The size of one chunk of a response, in bytes.
 const CHUNK_SIZE: usize = 256 << 10;
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
@@ -80,7 +80,7 @@ impl Registry {
 }
 
 impl Storage {
-    /// Makes an image of programs, which real images mostly consist of: this program, repeated. Returns the
+    /// Builds an image from repeated copies of this binary, because real images consist mostly of binaries. Returns the
     /// image's digest.
     fn fill(&mut self, bytes: usize, layers: usize) -> Result<Digest> {
         let program = std::fs::read("/proc/self/exe").context("cannot read this program")?;
@@ -157,7 +157,7 @@ fn answer(request: &Request<Incoming>, shelves: &Arc<Mutex<Storage>>) -> Respons
     response
 }
 
-/// The body of an answer, sent at the speed of the line.
+/// A response body, throttled to the rate limit.
 fn body(bytes: Bytes, shelves: Arc<Mutex<Storage>>) -> Body {
     let parts = stream::unfold((bytes, shelves), async |(mut rest, shelves)| {
         if rest.is_empty() {

@@ -53,7 +53,7 @@ fn run(words: &[&str]) -> Result<()> {
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// Sends the name of its host to everyone who connects.
+/// Sends its hostname to every client that connects.
 fn answer(port: &str) -> Result<()> {
     let listener = TcpListener::bind(("0.0.0.0", port.parse()?))?;
     loop {
@@ -64,7 +64,7 @@ fn answer(port: &str) -> Result<()> {
     }
 }
 
-/// Prints the answer of the other end, or fails within two seconds.
+/// Prints the server's response, or fails within two seconds.
 fn ask(address: &str) -> Result<()> {
     let timeout = Duration::from_secs(2);
     let address: SocketAddr = address.parse()?;
@@ -76,8 +76,8 @@ fn ask(address: &str) -> Result<()> {
     Ok(())
 }
 
-/// Writes a file, and waits until it is on disk, unless told to leave it in memory. With `if-free`, fails if a
-/// program listens at that port.
+/// Writes a file and syncs it, unless told to leave it in the page cache. With `if-free`, fails if a process is
+/// listening on that port.
 fn keep(path: &str, text: &str, how: &[&str]) -> Result<()> {
     if let ["if-free", port] = how {
         drop(TcpListener::bind(("0.0.0.0", port.parse()?))?);
@@ -105,7 +105,7 @@ fn lab_up(base: &str, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Notes its own command line and those of its clients on standard error.
+/// Logs its own command line and those of its clients to standard error.
 fn daemon(words: &[&str]) -> Result<()> {
     eprintln!("{}", words.join(" "));
     let socket = words.iter().skip_while(|word| **word != "--socket").nth(1).ok_or("--socket is missing")?;

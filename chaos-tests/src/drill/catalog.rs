@@ -30,13 +30,13 @@ const fn drill(
 }
 
 impl Drill {
-    /// Marks a drill that cannot be carried out on nodes with a kernel of their own.
+    /// Marks a drill that cannot run on VM nodes.
     const fn needs_namespaces(mut self, why: &'static str) -> Self {
         self.needs_namespaces = Some(why);
         self
     }
 
-    /// Marks a drill that a cluster of real machines can bear.
+    /// Marks a drill that is safe to run on a real cluster.
     const fn for_clusters(mut self) -> Self {
         self.for_clusters = true;
         self
@@ -302,7 +302,7 @@ fn all_workers(scene: &mut Scene<'_>) -> Result<Vec<String>> {
 
 fn a_worker(scene: &mut Scene<'_>) -> Result<Vec<String>> {
     let mut workers = all_workers(scene)?;
-    // A worker that was harmed in an earlier round has no tasks to lose until another one is harmed.
+    // A worker that failed in an earlier round has no tasks to lose until another one fails.
     let busy = scene.busy_nodes();
     if workers.iter().any(|worker| busy.contains(worker)) {
         workers.retain(|worker| busy.contains(worker));

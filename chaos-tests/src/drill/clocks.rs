@@ -12,9 +12,9 @@ use super::phases::Scene;
 const MINUTE: i64 = 60_000;
 const DAY: i64 = 24 * 60 * MINUTE;
 
-/// Sets the clocks of the leader and of a worker wrong, in opposite directions.
+/// Skews the clocks of the leader and a worker in opposite directions.
 pub fn clock_jump(scene: &mut Scene<'_>) -> Result<()> {
-    // Certificates are valid from an hour before they were made.
+    // Certificates are backdated by an hour.
     const JUMP: i64 = 45 * MINUTE;
     const OBSERVATION_PERIOD: Duration = Duration::from_secs(5);
     let wrong = scene.victims.clone();
@@ -40,8 +40,7 @@ pub fn clock_jump(scene: &mut Scene<'_>) -> Result<()> {
             told.contains("its clock is"),
             format!("no clock skew was detected: the fault was not injected: {told}"),
         );
-        // The restarted daemon makes new connections between clocks that disagree, and finds its containers
-        // again.
+        // The restarted daemon must reconnect despite the clock skew, and rediscover its containers.
         let worker = &wrong[1];
         site.lab()?.daemon_kill(worker)?;
         site.lab()?.daemon_start(worker)?;
@@ -58,8 +57,8 @@ pub fn clock_jump(scene: &mut Scene<'_>) -> Result<()> {
     scene.restarts(&[])
 }
 
-/// Advances all clocks by months, so that certificates have to be renewed, and then past the end of the first
-/// ones. Then sets the clocks right, to a time before any present certificate was made.
+/// Advances all clocks by months to force certificate renewal, and then past the expiry of the original
+/// certificates. Then resets the clocks, to a time before any current certificate was issued.
 pub fn certificate_expiry(scene: &mut Scene<'_>) -> Result<()> {
     // Certificates are valid for 90 days, and renewed after 72 at the latest.
     const DUE: i64 = 80 * DAY;

@@ -24,7 +24,7 @@ pub fn crash_loop(scene: &mut Scene<'_>) -> Result<()> {
     let tasks = scene.site.tasks(&scene.askable, NAME)?;
     let failed = tasks.iter().filter(|task| task.current_state.starts_with("Failed")).count();
     scene.expect(failed >= 4, format!("{failed} tasks have failed; the fault was not injected"));
-    // A pause of five seconds that grows: in this time each of the four can be begun four times at most.
+    // The backoff starts at five seconds, so each of the four tasks can start at most four times in this period.
     scene.measure("attempts", tasks.len() as f64, "count", Some(16.0), Some(20.0));
     scene.failures(since, 0.0, 1.0);
     scene.restarts(&[])
@@ -36,7 +36,7 @@ pub fn container_oom(scene: &mut Scene<'_>) -> Result<()> {
     const PORT: u16 = 8091;
     let address = serve(scene, NAME, PORT, &["--limit-memory", "48m"])?;
     let since = scene.harm("a container exceeds its memory limit");
-    // The container is killed, so no answer is awaited.
+    // The container is killed, so no response is expected.
     let _ = load::get_path(address, PORT, "/burn?mem=256m");
     let (site, askable) = (scene.site, scene.askable.clone());
     let mut told = String::new();
@@ -59,7 +59,7 @@ pub fn container_oom(scene: &mut Scene<'_>) -> Result<()> {
     scene.restarts(&[])
 }
 
-/// Makes a service with a published port; returns the address to ask.
+/// Creates a service with a published port, and returns the address to send requests to.
 fn serve(scene: &Scene<'_>, name: &str, port: u16, options: &[&str]) -> Result<std::net::IpAddr> {
     let (manager, publish) = (scene.manager()?, format!("{port}:80"));
     let words = [
@@ -73,7 +73,7 @@ fn serve(scene: &Scene<'_>, name: &str, port: u16, options: &[&str]) -> Result<s
     Ok(address)
 }
 
-/// Starts threads without end in a container.
+/// Spawns an unbounded number of threads in a container.
 pub fn fork_bomb(scene: &mut Scene<'_>) -> Result<()> {
     const PORT: u16 = 8092;
     const WANTED: u64 = 20_000;
@@ -87,14 +87,14 @@ pub fn fork_bomb(scene: &mut Scene<'_>) -> Result<()> {
         .with_context(|| format!("the response has no thread count: {answer}"))?;
     scene.expect(started > 100, format!("only {started} threads started: the fault was not injected"));
     scene.measure("threads", started as f64, "count", Some(2_000.0), Some((WANTED - 1) as f64));
-    // The threads stay, and everything else has to go on beside them.
+    // The threads keep running, and everything else must still work.
     scene.flows(20)?;
     scene.answer_times(since);
     scene.failures(since, 0.0, 1.0);
     scene.restarts(&[])
 }
 
-/// Writes without end in a container, beside one that prints a line at a steady pace.
+/// Floods the log of one container while another prints lines at a steady rate.
 pub fn log_flood(scene: &mut Scene<'_>) -> Result<()> {
     const PORT: u16 = 8093;
     const FLOOD: u64 = 256 << 20;
@@ -126,7 +126,7 @@ pub fn log_flood(scene: &mut Scene<'_>) -> Result<()> {
         Ok(())
     })?;
     let took = scene.now() - since;
-    // When the neighbour's next lines arrive, the lines from during the flood have arrived as well.
+    // Once the other container's next lines arrive, its lines from during the flood have arrived too.
     let mut lines = Vec::new();
     let wanted = said_before + 5;
     scene.site.until("the neighboring task logs output again", LONG, || {
@@ -152,7 +152,7 @@ pub fn log_flood(scene: &mut Scene<'_>) -> Result<()> {
     scene.restarts(&[])
 }
 
-/// Number and time of each line `line 7 after 700 ms`, as the demonstration prints them.
+/// Parses the number and time of each line that the demo prints, such as `line 7 after 700 ms`.
 fn lines_of(log: &str) -> Vec<(u64, u64)> {
     let lines =
         log.lines().filter_map(|line| line.split_once("line ")?.1.strip_suffix(" ms")?.split_once(" after "));
@@ -194,8 +194,7 @@ pub fn registry_down(scene: &mut Scene<'_>) -> Result<()> {
     scene.restarts(&[])
 }
 
-/// The time since this machine's start, in milliseconds, in the unit in which the kernel reports the start of
-/// processes: a hundredth of a second.
+/// The host's uptime in milliseconds. Its resolution is 10 ms, like that of process start times.
 fn uptime_ms() -> Result<f64> {
     let text = fs::read_to_string("/proc/uptime").context("cannot read the uptime")?;
     let seconds: f64 = text.split(' ').next().unwrap_or_default().parse().context("a malformed uptime")?;
@@ -206,7 +205,7 @@ fn uptime_ms() -> Result<f64> {
 fn process_start_ms(pid: i32) -> Option<f64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
-    // A dead process stays in the list for a while.
+    // A zombie stays in the process table for a while.
     let alive = !matches!(fields.next()?, "Z" | "X");
     let ticks: f64 = fields.nth(18)?.parse().ok()?;
     alive.then_some(ticks * 10.0)

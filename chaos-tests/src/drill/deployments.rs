@@ -15,7 +15,7 @@ const CONFIG: &str = "drill-conf";
 const SECRET: &str = "drill-key";
 const SERVICE: &str = "drill-files";
 const STACK: &str = "drill-shop";
-/// The first words of all bytes that the drill stores. The lab's own services may have secrets, too.
+/// The prefix of every payload that the drill stores, because the lab's own services may have secrets too.
 const MARK: &str = "drill text";
 
 /// A file that each task of a service has.
@@ -55,8 +55,8 @@ configs:
   site: {content: 'TEXT'}
 ";
 
-/// Gives a config and a secret to a service, and then new versions to both: one replaces the tasks, the other only the
-/// file. No task is on the node `troubled`, since its faults replace tasks, too.
+/// Attaches a config and a secret to a service, and then updates both: one update replaces the tasks, the other only
+/// the file. No task runs on the node `troubled`, because its faults would also replace tasks.
 pub(super) fn new_versions(site: Site<'_>, managers: &[String], troubled: &str) -> Result<()> {
     let [config, secret] = UPDATED;
     let old_config = File { text: "drill text, config 1", ..config };
@@ -104,8 +104,8 @@ pub(super) fn stack(site: Site<'_>, managers: &[String]) -> Result<()> {
     have(site, managers, &DEPLOYED)
 }
 
-/// Waits until the running tasks have these files, and each node has the bytes for its tasks and no others. The
-/// last release of the stack, if there is one, must be the return to the first.
+/// Waits until the running tasks have these files, and each node holds only the payloads of its own tasks. The
+/// stack's latest release, if any, must be the rollback to the first.
 pub(super) fn hold(site: Site<'_>, managers: &[String], files: &[File]) -> Result<()> {
     if files.iter().any(|file| file.service == DEPLOYED[0].service) {
         let releases = site.ask_any(managers, &["stack", "history", "--format", "{{.Origin}}", STACK])?;
@@ -159,14 +159,14 @@ fn texts(site: Site<'_>, managers: &[String], files: &[File]) -> Result<BTreeMap
     Ok(texts)
 }
 
-/// The drill's texts among the bytes that a node has for its tasks. A node that is off has none.
+/// The drill's payloads that a node holds for its tasks. A powered-off node has none.
 fn held_by(site: Site<'_>, node: &str) -> Result<BTreeSet<String>> {
     let Ok(root) = site.lab()?.node(node).root() else { return Ok(BTreeSet::new()) };
     let entries = match fs::read_dir(root.join("run/rswarm/payloads")) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(BTreeSet::new()),
         entries => entries.with_context(|| format!("cannot read the secrets and configs on {node}"))?,
     };
-    // Some may go meanwhile.
+    // Files may be removed during the scan.
     let texts = entries.flatten().filter_map(|entry| fs::read_to_string(entry.path()).ok());
     Ok(texts.filter(|text| text.starts_with(MARK)).collect())
 }
@@ -185,7 +185,7 @@ fn create(site: Site<'_>, managers: &[String], kind: &str, name: &str, words: &[
     retry_command(site, managers, words, || is_listed(site, managers, kind, name).unwrap_or(false))
 }
 
-/// Runs a command until it succeeds, or until it `is_done`: the answer to an earlier attempt may be lost.
+/// Retries a command until it succeeds or `is_done` holds: the response to an earlier attempt may have been lost.
 fn retry_command(
     site: Site<'_>,
     managers: &[String],

@@ -9,7 +9,7 @@ use super::machines::{LONG, expect_lead};
 use super::phases::Scene;
 use crate::lab::Disk;
 
-/// Fills a leader's disk, and writes until its log needs more room.
+/// Fills the leader's disk, and writes until its log needs more space.
 pub fn disk_full(scene: &mut Scene<'_>) -> Result<()> {
     const WIDE: &str = "drill-wide";
     let leader = scene.victims[0].clone();
@@ -18,7 +18,7 @@ pub fn disk_full(scene: &mut Scene<'_>) -> Result<()> {
     site.act(&manager, &["service", "create", "--detach", "--name", WIDE, "--replicas", "0", "rswarm/demo"])?;
     let since = scene.harm(&format!("the disk of {leader}, the leader, is full"));
     site.lab()?.set_disk(&leader, Disk::Full)?;
-    // The log always has a spare segment. That one is written full, with large entries.
+    // The log always has a preallocated segment, so fill that with large entries.
     let wide: Vec<String> = ('A'..='H').map(|name| format!("{name}={}", "x".repeat(100_000))).collect();
     let mut number = 0;
     scene.site.until("a new leader is elected", LONG, || {
@@ -27,7 +27,7 @@ pub fn disk_full(scene: &mut Scene<'_>) -> Result<()> {
         let mut words = vec!["service", "update", "--detach", "--label-add", &number];
         words.extend(wide.iter().flat_map(|label| ["--label-add", label]));
         words.push(WIDE);
-        // A request that is refused while the leader changes is repeated.
+        // A request that is rejected during a leader change is retried.
         let _ = site.act(&manager, &words);
         let now = site.leader(&askable)?;
         ensure!(now != leader, "{leader} still leads after {number}");
@@ -87,7 +87,7 @@ pub fn disk_slow(scene: &mut Scene<'_>) -> Result<()> {
     scene.restarts(&[])
 }
 
-/// Damages the middle of the newest part of a log, while its manager is off.
+/// Corrupts the middle of the newest log segment while its manager is powered off.
 pub fn disk_corrupt(scene: &mut Scene<'_>) -> Result<()> {
     let node = scene.victims[0].clone();
     let since = scene.harm(&format!("{node} loses power, and the middle of its log is damaged"));
@@ -101,8 +101,7 @@ pub fn disk_corrupt(scene: &mut Scene<'_>) -> Result<()> {
     let log = scene.site.lab()?.node(&node).log();
     let said_before = fs::metadata(&log).map(|data| data.len()).unwrap_or(0) as usize;
     scene.site.lab()?.start(&node)?;
-    // The manager may refuse to start, or find that it can do without the damaged part; either way the others
-    // go on.
+    // The manager may fail to start, or may not need the corrupt part; either way the others keep running.
     let site = scene.site;
     let told = scene.site.until(&format!("{node} reports its corrupt log"), LONG, || {
         let output = fs::read(&log).with_context(|| format!("cannot read {}", log.display()))?;
@@ -122,7 +121,7 @@ pub fn disk_corrupt(scene: &mut Scene<'_>) -> Result<()> {
     scene.note(&format!("{node} {}", if refuses { "refuses to run" } else { "runs" }));
     let writable = scene.writable(since, 2_000.0, 10_000.0);
     if refuses {
-        // The disk is restored: how a manager rejoins with an empty one is no part of this drill.
+        // Restore the disk: rejoining with an empty disk is outside the scope of this drill.
         scene.site.lab()?.kill(&node)?;
         fs::write(&file, content).with_context(|| format!("cannot write {}", file.display()))?;
         scene.site.lab()?.start(&node)?;
@@ -150,7 +149,7 @@ fn newest_log(state: &Path) -> Result<(PathBuf, Vec<u8>)> {
     found.sort();
     for (_, path) in found.into_iter().rev() {
         let content = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        // Segments are made before they are needed.
+        // Segments are preallocated.
         if content.iter().skip(4096).any(|byte| *byte != 0) {
             return Ok((path, content));
         }

@@ -34,7 +34,7 @@ struct Read {
     found: Numbers,
 }
 
-/// A set of numbers, one bit for each: thousands of reads of thousands of names are kept.
+/// A bitset, because thousands of reads of thousands of names are stored.
 #[derive(Debug, Default)]
 struct Numbers(Vec<u64>);
 
@@ -76,7 +76,7 @@ impl History {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes a name, and notes when that began and whether it was acknowledged.
+    /// Writes a name, and records when the write began and whether it was acknowledged.
     pub fn write(&self, name: &str, write: impl FnOnce() -> Result<()>) -> Result<()> {
         self.asked(name);
         write()?;
@@ -140,8 +140,8 @@ impl History {
     }
 
     /// The violations of linearizability. For a set that only grows, in which each name is written once, this
-    /// check is exact: a read contains all names acknowledged before it, and none that was not requested; and
-    /// of any two reads one contains the other, the later one the earlier.
+    /// check is exact: a read contains every name acknowledged before it and no name whose write was not requested,
+    /// and of any two reads, one is a superset of the other (the later of the earlier).
     pub fn violations(&self) -> Vec<String> {
         let account = self.account();
         let mut wrong = Vec::new();

@@ -9,9 +9,9 @@ use super::result::{Mark, Report, Verdict, rounded};
 const WIDTH: f64 = 860.0;
 /// See [`WIDTH`].
 const HEIGHT: f64 = 150.0;
-/// Room for the numbers at the left.
+/// Space for the axis labels on the left.
 const MARGIN_LEFT: f64 = 56.0;
-/// The time that one point of a chart sums up, in milliseconds.
+/// The interval that one chart point aggregates, in milliseconds.
 const BIN_MS: u64 = 250;
 
 const COLORS: [&str; 8] =

@@ -24,7 +24,7 @@ pub const LOAD: Load = Load {
     write_pause: Duration::from_millis(400),
 };
 
-/// The least requests a second that must have gone to the gateways.
+/// The minimum request rate to the gateways, per second.
 const RATE: f64 = 500.0;
 const UPDATES: usize = 20;
 /// The update in which the leader's daemon is killed, and that in which the nodes are upgraded.
@@ -33,7 +33,7 @@ const NODES_UPGRADED: usize = 13;
 /// The time that an update should not add to any request.
 const SLOWEST_MS: f64 = 250.0;
 
-/// Twenty updates, in both orders by turns.
+/// Runs twenty updates, alternating between the two update orders.
 pub fn updates(scene: &mut Scene<'_>) -> Result<()> {
     let since = scene.now();
     let mut harmed = Vec::new();

@@ -48,8 +48,7 @@ fn storm(scene: &mut Scene<'_>, there: usize, names: &[String]) -> Result<()> {
     scene.measure_time("all_ready_after", took, 5_000.0, 60_000.0);
     scene.note(&format!("all are ready after {took:.1?}"));
     scene.failures(since, 0.0, 1.0);
-    // Failures are counted separately from here on: each node makes an image of this program, at the same
-    // time, on one machine.
+    // Count failures separately from here on: all nodes build an image of this binary at once, on one machine.
     let since = scene.now();
     let manager = scene.manager()?;
     site.act(

@@ -16,18 +16,18 @@ use super::requests::SourceNetwork;
 
 /// The number of connections held at once.
 const COUNT: usize = 6;
-/// The pause between an answer and the next question.
+/// The delay between a response and the next request.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Time for an answer: a link that is cut for a while must not end a connection.
+/// The response timeout. It is long because a temporary link failure must not close a connection.
 pub const PATIENCE: Duration = Duration::from_secs(30);
-/// The interval between checks whether to go on.
+/// The interval between checks for a stop request.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RESPONSE_MAX: usize = 64 << 10;
 
-/// A connection that has ended unasked.
+/// A connection that closed unexpectedly.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cut {
-    /// When it ended, from the drill's beginning.
+    /// When it closed, relative to the start of the drill.
     pub at: Duration,
     /// The task at its other end.
     pub task: String,
@@ -38,7 +38,7 @@ pub struct Cut {
 #[derive(Debug, Default)]
 struct Connection {
     stop: AtomicBool,
-    /// When each connection was last answered.
+    /// When each connection last received a response.
     heard: Mutex<[Duration; COUNT]>,
     cuts: Mutex<Vec<Cut>>,
 }
@@ -51,7 +51,7 @@ pub struct LastingConnections {
 }
 
 impl LastingConnections {
-    /// Begins them, from the network that `place` holds at each time.
+    /// Opens the connections from whichever network namespace `place` currently holds.
     pub fn start(zero: Instant, place: &SourceNetwork, target: SocketAddr) -> Self {
         let kept = Arc::new(Connection::default());
         let threads = (0..COUNT).map(|number| {
@@ -76,7 +76,7 @@ impl LastingConnections {
         Self { kept, threads }
     }
 
-    /// Whether all connections were answered after `since`, perhaps after they were cut and made again.
+    /// Whether every connection received a response after `since`, possibly after reconnecting.
     pub fn all_responded(&self, since: Duration) -> bool {
         held(&self.kept.heard).iter().all(|heard| *heard >= since)
     }
@@ -102,8 +102,8 @@ impl Drop for LastingConnections {
 }
 
 impl Connection {
-    /// Holds a connection until it is to end, or is to be made from another network. `task` is set to the name
-    /// of the answering task; `heard` is called at each answer.
+    /// Keeps a connection open until it is stopped or the source network changes. Sets `task` to the name of the
+    /// responding task, and calls `heard` on each response.
     fn hold(
         &self,
         inside: &Netns,
@@ -133,7 +133,7 @@ impl Connection {
     }
 }
 
-/// Reads one answer by its declared length; `None` if it is no longer awaited.
+/// Reads one response, using its `Content-Length`; `None` if canceled.
 fn answer(stream: &mut impl Read, goes_on: impl Fn() -> bool) -> Result<Option<String>> {
     let (started_at, mut bytes, mut chunk) = (Instant::now(), Vec::new(), [0; 4096]);
     loop {

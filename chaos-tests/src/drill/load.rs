@@ -13,18 +13,17 @@ use anyhow::{Context, Result, ensure};
 
 use super::requests::RequestPlan;
 
-/// The time after which a request has failed. By then a lost packet has been repeated even for the fourth
-/// time, which comes after three seconds.
+/// The request timeout. It allows for the fourth retransmission of a lost packet, which comes after three seconds.
 pub(super) const REQUEST: Duration = Duration::from_secs(5);
-/// Time for open requests to end; each has a limit of its own.
+/// How long to wait for in-flight requests, each of which also has its own timeout.
 pub(super) const SETTLE: Duration = Duration::from_secs(15);
-/// The most kinds of errors that are kept, by their text.
+/// The maximum number of distinct error messages to keep.
 const ERRORS_MAX: usize = 20;
 
 /// One request.
 #[derive(Debug, Clone, Copy)]
 pub struct Shot {
-    /// When it was sent, from the drill's beginning.
+    /// When it was sent, relative to the start of the drill.
     pub at: Duration,
     /// How long it took.
     pub took: Duration,
@@ -32,7 +31,7 @@ pub struct Shot {
     pub ok: bool,
     /// When its own connection was established, if it ever was.
     pub opened: Option<Duration>,
-    /// The port from which that connection came.
+    /// The source port of that connection.
     pub port: u16,
 }
 
@@ -55,12 +54,12 @@ pub struct Account {
     errors: Mutex<BTreeMap<String, usize>>,
     stop: AtomicBool,
     numbers: AtomicU64,
-    /// Requests without an answer, by the time they were sent and a number.
+    /// In-flight requests, by send time and sequence number.
     open: Mutex<BTreeSet<(Duration, u64)>>,
     ended: Condvar,
 }
 
-/// A request that has no answer yet, until this is dropped.
+/// A guard that marks a request as in flight until it is dropped.
 pub struct Open {
     account: Arc<Account>,
     key: (Duration, u64),
@@ -74,7 +73,7 @@ impl Drop for Open {
 }
 
 impl Account {
-    /// Notes that a request is sent, at this time from the drill's beginning.
+    /// Records that a request is sent at `at`, relative to the start of the drill.
     pub fn open(self: &Arc<Self>, at: Duration) -> Open {
         let key = (at, self.numbers.fetch_add(1, Ordering::Relaxed));
         held(&self.open).insert(key);
@@ -124,7 +123,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Starts `width` threads, each of which makes a request every `pace`, or as often as they are answered.
+    /// Starts `width` threads, each of which sends a request every `pace`, or as fast as responses allow.
     pub fn start(
         zero: Instant,
         width: usize,
@@ -178,7 +177,7 @@ impl Stream {
         self.account.settled(self.zero.elapsed(), bound)
     }
 
-    /// Waits until so many requests sent from now on have succeeded.
+    /// Waits until `count` requests sent from now on have succeeded.
     ///
     /// # Errors
     /// If they do not within `bound`, with the last reason: a drill without load proves nothing.
@@ -197,11 +196,11 @@ impl Stream {
         Ok(())
     }
 
-    /// Ends the stream, once the open requests have ended.
+    /// Stops the stream and waits for in-flight requests.
     pub fn end(&mut self) {
         self.account.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
-            // A request that panicked is missing in the records, and that shows it.
+            // A request that panicked shows up as a missing record.
             let _ = thread.join();
         }
     }
@@ -218,7 +217,7 @@ pub fn get(address: IpAddr, port: u16) -> Result<String> {
     get_path(address, port, "/")
 }
 
-/// The same for any path.
+/// Like [`get`], for any path.
 pub fn get_path(address: IpAddr, port: u16, path: &str) -> Result<String> {
     let mut stream =
         TcpStream::connect_timeout(&SocketAddr::from((address, port)), REQUEST).context("cannot connect")?;

@@ -9,10 +9,10 @@ use anyhow::{Context, Result, ensure};
 use super::phases::{SERVICE, Scene};
 use crate::lab::{Link, Power};
 
-/// Time for changes that should take a moment.
+/// The timeout for changes that are normally quick.
 pub(super) const LONG: Duration = Duration::from_secs(60);
 
-/// Checks that the chosen node still leads, because the harm is meant for the leader.
+/// Checks that the chosen node is still the leader, because the fault targets the leader.
 pub(super) fn expect_lead(scene: &Scene<'_>, chosen: &str) -> Result<()> {
     let leader = scene.leader()?;
     ensure!(
@@ -66,7 +66,7 @@ pub fn leader_pause(scene: &mut Scene<'_>) -> Result<()> {
     thread::sleep(FREEZE_DURATION.saturating_sub(scene.now() - since));
     scene.note(&format!("{leader} resumes"));
     scene.site.lab()?.resume(&leader)?;
-    // Reads through this manager are checked from its first moment on, so what it answers must be true.
+    // Reads through this manager are checked as soon as it resumes, so it must not serve stale data.
     let site = scene.site;
     scene.site.until(&format!("{leader} learns of the new leader"), LONG, || {
         let _ = scene.read_through(&leader);
@@ -182,7 +182,7 @@ pub(super) fn wanted(scene: &Scene<'_>) -> Result<BTreeSet<String>> {
     Ok(tasks.into_iter().filter(|task| task.is_wanted()).map(|task| task.id).collect())
 }
 
-/// Loses one packet in twenty on every link.
+/// Injects 5% packet loss on every link.
 pub fn packet_loss(scene: &mut Scene<'_>) -> Result<()> {
     const OBSERVATION_PERIOD: Duration = Duration::from_secs(20);
     let before = wanted(scene)?;
@@ -217,13 +217,13 @@ pub fn packet_loss(scene: &mut Scene<'_>) -> Result<()> {
     scene.measure("tasks_replaced", moved as f64, "count", Some(0.0), Some(0.0));
     scene.measure("new_terms", terms as f64, "count", Some(0.0), None);
     scene.failures_outside(since, 0.0, 1.0);
-    // TCP that has lost its first packet waits three seconds when it loses another (RFC 6298, 5.7), and no
+    // After losing its SYN, TCP waits three seconds to retransmit another lost packet (RFC 6298, 5.7), and no
     // request may take longer.
     scene.failures_inside(since, 1.0, 2.0);
     scene.restarts(&[])
 }
 
-/// Cuts off most nodes, each by itself.
+/// Isolates most nodes, each in its own partition.
 pub fn mass_failure(scene: &mut Scene<'_>) -> Result<()> {
     const OBSERVATION_PERIOD: Duration = Duration::from_secs(8);
     ensure!(scene.site.nodes()?.len() >= 5, "mass-failure protection needs at least five nodes");
@@ -295,7 +295,7 @@ pub fn quorum_loss(scene: &mut Scene<'_>) -> Result<()> {
     scene.restarts(&lost)
 }
 
-/// Ends each daemon in turn and starts it again.
+/// Stops and restarts each daemon in turn.
 fn each_daemon(scene: &mut Scene<'_>, words: &str, end: fn(&Scene<'_>, &str) -> Result<()>) -> Result<()> {
     let mut slowest = Duration::ZERO;
     for node in scene.site.nodes()? {
@@ -315,7 +315,7 @@ pub fn daemon_crash(scene: &mut Scene<'_>) -> Result<()> {
     each_daemon(scene, "is killed", |scene, node| scene.site.lab()?.daemon_kill(node))
 }
 
-/// Stops each daemon in turn. A daemon leaves its sockets to the next one, so no request may fail.
+/// Stops each daemon in turn. A daemon hands its sockets over to its successor, so no request may fail.
 pub fn daemon_upgrade(scene: &mut Scene<'_>) -> Result<()> {
     let since = scene.now();
     each_daemon(scene, "is stopped and started", |scene, node| scene.site.lab()?.daemon_stop(node))?;

@@ -53,20 +53,20 @@ pub struct Drill {
     pub nodes: u8,
     /// The number of managers among them.
     pub managers: u8,
-    /// The size of their disks, in bytes, if that matters.
+    /// The size of the nodes' disks in bytes, if the drill needs a limit.
     pub disk: Option<u64>,
-    /// Whether a cluster of real machines can bear it: then it harms only what it has made itself.
+    /// Whether it is safe on a real cluster, because it affects only resources that it created.
     pub for_clusters: bool,
-    /// The reason why it cannot be carried out on nodes with a kernel of their own, if so.
+    /// Why it cannot run on VM nodes, if it cannot.
     pub needs_namespaces: Option<&'static str>,
     load: Load,
-    /// Chooses the nodes to harm, before load is put on the others.
+    /// Chooses the nodes to inject faults into, before load is put on the others.
     victims: fn(&mut Scene<'_>) -> Result<Vec<String>>,
-    /// Does the harm, and measures.
+    /// Injects the fault and takes measurements.
     act: fn(&mut Scene<'_>) -> Result<()>,
 }
 
-/// The load on the cluster before and during the harm.
+/// The load on the cluster before and during the fault.
 #[derive(Debug, Clone, Copy)]
 pub struct Load {
     /// The number of the service's tasks.
@@ -77,7 +77,7 @@ pub struct Load {
     network: &'static str,
     /// Requests a second to its virtual IP.
     virtual_ip: u32,
-    /// Requests a second to its published port, on all nodes that are spared.
+    /// Requests per second to its published port, across all unaffected nodes.
     published: u32,
     /// Requests a second to its route, at the gateways of these nodes; none without a route.
     gateways: u32,
@@ -88,7 +88,7 @@ pub struct Load {
 /// The load of most drills.
 const DEFAULT_LOAD: Load = Load {
     replicas: 6,
-    // A program that has just started may not listen yet.
+    // A process that has just started may not be listening yet.
     options: "--ready-tcp 80",
     network: "",
     virtual_ip: 50,
@@ -102,15 +102,15 @@ pub fn find(name: &str) -> Option<&'static Drill> {
     ALL.iter().find(|drill| drill.name == name)
 }
 
-/// A number determined by a seed and a turn.
+/// A pseudorandom number derived from `seed` and the counter `turn`.
 pub fn chance(seed: u64, turn: u64) -> u64 {
     crate::world::rng::Rng::new(seed.wrapping_add(turn.wrapping_mul(0x9e37_79b9))).next() >> 32
 }
 
 impl Drill {
-    /// Runs the drill on a healthy cluster. The harm is done and repaired `rounds` times under the same load,
-    /// or fewer times if that takes longer than five minutes; the report has the number. `tell` receives what
-    /// happens; `stop` interrupts the drill, which then still clears away what it made.
+    /// Runs the drill on a healthy cluster. The fault is injected and repaired `rounds` times under the same load,
+    /// or fewer if that takes longer than five minutes; the report has the count. `tell` receives progress
+    /// messages. `stop` interrupts the drill, which still cleans up.
     ///
     /// Errors are in the report: a drill that could not be carried out has failed.
     pub fn run(

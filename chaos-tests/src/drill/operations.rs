@@ -15,13 +15,13 @@ use super::site::Site;
 
 /// How many operations come one after the other.
 const OPERATIONS: usize = 5;
-/// The faults of the manager in the middle of an operation: each can be mended by itself.
+/// The faults injected into the manager during an operation. Each can be repaired independently.
 const FAULTS: [Fault; 4] = [Fault::DaemonKilled, Fault::PowerOff, Fault::StandStill, Fault::CutOff];
 
-/// Something that is done to a whole cluster every now and then.
+/// A routine cluster operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Operation {
-    /// Another root certificate takes the place of the cluster's.
+    /// The root certificate is rotated.
     Rotate,
     /// The daemons of these nodes are stopped and started, as an upgrade does.
     Restart(Vec<String>),
@@ -29,7 +29,7 @@ enum Operation {
     PromoteForAWhile(String),
     /// A manager becomes a worker, and a manager again.
     DemoteForAWhile(String),
-    /// A node is emptied, switched off and on, and takes tasks again.
+    /// A node is drained, power-cycled and made active again.
     Service(String),
     Backup,
     /// A machine joins, and leaves.
@@ -56,14 +56,14 @@ impl std::fmt::Display for Operation {
     }
 }
 
-/// Five operations, with faults among them, and a loss.
+/// Runs five operations interleaved with faults, and then powers off a manager.
 pub fn operations_and_faults(scene: &mut Scene<'_>) -> Result<()> {
     let (site, managers) = (scene.site, scene.askable.clone());
-    // A drill that has failed on this lab may have left some.
+    // An earlier failed drill may have left resources in this lab.
     deployments::clear(site, &managers).context("before the operations")?;
     let done = course(scene);
     if done.is_err() {
-        // The first error says more than one about the remains.
+        // The original error is more useful than a cleanup error.
         let _ = deployments::clear(site, &managers);
     }
     done
@@ -113,13 +113,13 @@ fn course(scene: &mut Scene<'_>) -> Result<()> {
     deployments::hold(site, &managers, &[]).context("after the removal of all tasks with files")
 }
 
-/// Which operations, last one first: a rotation, restarts, one with files of containers, and others by the seed, in
-/// any order.
+/// Chooses the operations, last one first: a root rotation, restarts, one that involves secrets and configs, and
+/// others chosen by the seed, in random order.
 fn draw(scene: &mut Scene<'_>, victim: &str) -> Result<Vec<Operation>> {
     let (nodes, managers) = (scene.site.nodes()?, scene.site.managers()?);
     let others = |of: &[String]| of.iter().filter(|node| *node != victim).cloned().collect::<Vec<_>>();
     let workers: Vec<String> = nodes.iter().filter(|node| !managers.contains(node)).cloned().collect();
-    // From the first of those that are spared requests are sent.
+    // The first unaffected node is the source of the requests.
     let mut emptied = others(&nodes);
     emptied.retain(|node| *node != scene.steady[0]);
     let mut one_of = |some: Vec<String>| {
@@ -135,7 +135,7 @@ fn draw(scene: &mut Scene<'_>, victim: &str) -> Result<Vec<Operation>> {
         Operation::Rotate,
     ];
     let mut chosen = vec![Operation::Rotate];
-    // Some managers, and seldom all: what a daemon has in memory is as old as its last start.
+    // Restart some managers, but rarely all, so that long-lived in-memory state is tested too.
     let mut restarted = others(&nodes);
     restarted.retain(|_| scene.chance(2) == 0);
     if restarted.is_empty() {
@@ -155,7 +155,7 @@ fn draw(scene: &mut Scene<'_>, victim: &str) -> Result<Vec<Operation>> {
     Ok(chosen)
 }
 
-/// Mends what has befallen one node, and nothing else: others may be in the middle of a restart that is wanted.
+/// Repairs the fault on one node only, because others may be in the middle of an intentional restart.
 fn undo(fault: Fault, site: Site<'_>, node: &str) -> Result<()> {
     let lab = site.lab()?;
     match fault {
@@ -167,8 +167,8 @@ fn undo(fault: Fault, site: Site<'_>, node: &str) -> Result<()> {
 }
 
 impl Operation {
-    /// Does it, by the commands that people type, and returns when they have said that it is done. What is refused for the
-    /// moment, as there is no leader, is asked for again.
+    /// Runs the operation through the CLI, and returns once the commands report completion. Requests that are
+    /// rejected because there is no leader are retried.
     fn execute(&self, site: Site<'_>, managers: &[String]) -> Result<()> {
         let insist = |words: &[&str]| {
             let mut turn = managers.iter().cycle();
@@ -228,7 +228,7 @@ impl Operation {
     }
 }
 
-/// Waits until a node is ready and, if it is a manager, knows who leads.
+/// Waits until a node is ready and, if it is a manager, knows the leader.
 fn is_ready(site: Site<'_>, managers: &[String], node: &str) -> Result<()> {
     let manages = site.managers()?.iter().any(|manager| manager == node);
     site.until(&format!("{node} is ready"), LONG, || {
@@ -240,7 +240,7 @@ fn is_ready(site: Site<'_>, managers: &[String], node: &str) -> Result<()> {
     })
 }
 
-/// Waits until a node has a vote, or none.
+/// Waits until a node is a Raft voter, or is not, according to `wanted`.
 fn votes(site: Site<'_>, managers: &[String], node: &str, wanted: bool) -> Result<()> {
     site.until(&format!("{node} {}", if wanted { "is a voter" } else { "is not a voter" }), LONG, || {
         let printed = site.ask_any(managers, &["status", "--format", "json"])?;

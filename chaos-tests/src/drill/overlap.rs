@@ -80,7 +80,7 @@ impl Fault {
     }
 }
 
-/// Lets two faults befall the two victims, every other time in the middle of an update.
+/// Injects a fault into each of the two victims, every other time during an update.
 pub fn overlapping_faults(scene: &mut Scene<'_>) -> Result<()> {
     const LASTING: Duration = Duration::from_secs(6);
     let (victims, managers) = (scene.victims.clone(), scene.site.managers()?);
@@ -108,7 +108,7 @@ pub fn overlapping_faults(scene: &mut Scene<'_>) -> Result<()> {
             let wrong = scene.shots("write").iter().filter(|shot| shot.ok && shot.at > since).count();
             scene.measure("acknowledged_without_quorum", wrong as f64, "count", Some(0.0), Some(0.0));
         }
-        // Without a quorum that is well, no manager needs to answer which tasks there are.
+        // Without a healthy quorum, managers need not be able to list tasks.
         return Ok(());
     }
     // An update replaces containers, which does not count as restarts.

@@ -23,7 +23,7 @@ use crate::lab::Caller;
 
 /// The service that every drill's load goes to, and its port.
 pub const SERVICE: &str = "drill-web";
-/// The prefix of the services in whose containers requests to virtual IPs are made; the node's name follows.
+/// The name prefix of the probe services, whose containers send requests to virtual IPs. The node name follows.
 const PROBE: &str = "drill-probe-";
 /// The network of these services.
 pub const NETWORK: &str = "drill-net";
@@ -36,17 +36,17 @@ const WRITES: &str = "drill-kept-";
 
 /// The number of successes that prove that load flows.
 const SUCCESSES_MIN: usize = 10;
-/// Time for these.
+/// The timeout for reaching [`SUCCESSES_MIN`].
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for a repaired cluster to recover completely.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
-/// How long load flows undisturbed before the harm, and after the repair.
+/// How long the load runs undisturbed before the fault and after the repair.
 const BASELINE_DURATION: Duration = Duration::from_secs(2);
-/// Writes are watched for at least this long after the harm.
+/// Writes are monitored for at least this long after the fault.
 const POST_FAULT_PERIOD: Duration = Duration::from_secs(4);
 /// No round begins later than this: written names stay, so each read is more work than the last.
 const LONG: Duration = Duration::from_secs(300);
-/// The time after which a write or a read has failed.
+/// The timeout for a write or a read.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two reads.
 const READ_PAUSE: Duration = Duration::from_millis(150);
@@ -57,9 +57,9 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 pub struct Scene<'a> {
     /// The cluster.
     pub site: Site<'a>,
-    /// The nodes to harm.
+    /// The nodes to inject faults into.
     pub victims: Vec<String>,
-    /// The nodes that are asked and loaded meanwhile.
+    /// The nodes that receive queries and load during the fault.
     pub steady: Vec<String>,
     /// The managers among the steady nodes; all managers, if none is left.
     pub askable: Vec<String>,
@@ -79,13 +79,13 @@ pub struct Scene<'a> {
     wrong: Vec<String>,
     streams: BTreeMap<&'static str, Stream>,
     connections: Option<LastingConnections>,
-    /// The containers of the service before the harm: task, and first process.
+    /// The service's containers before the fault: the init process of each task.
     before: BTreeMap<String, i32>,
     aims: LoadTargets,
     round: u32,
 }
 
-/// The targets of the load. They change with the harmed nodes in each round.
+/// The targets of the load. They change with the victims in each round.
 #[derive(Clone, Default)]
 struct LoadTargets {
     published: Targets,
@@ -96,7 +96,7 @@ struct LoadTargets {
     probe: SourceNetwork,
 }
 
-/// Clearing away is completed also after an interruption.
+/// A stop flag that is never set, so that cleanup completes even after an interrupt.
 static NEVER: AtomicBool = AtomicBool::new(false);
 
 pub(super) fn run(
@@ -139,7 +139,7 @@ pub(super) fn run(
     if let Err(error) = scene.play(drill, rounds, &samples) {
         scene.wrong.push(format!("{error:#}"));
     }
-    // After any error, the next drill finds a cluster without traces of this one, if it has begun.
+    // If the drill has started, clean up even after an error, so that the next drill finds a clean cluster.
     scene.site.stop = &NEVER;
     scene.end_load();
     if !scene.askable.is_empty()
@@ -185,7 +185,7 @@ impl Scene<'_> {
         self.judge()
     }
 
-    /// Chooses the nodes to harm, and directs the load to the others.
+    /// Chooses the victims, and directs the load to the other nodes.
     fn choose(&mut self, drill: &Drill) -> Result<()> {
         let (site, nodes, managers) = (self.site, self.site.nodes()?, self.site.managers()?);
         self.askable = managers.clone();
@@ -246,8 +246,7 @@ impl Scene<'_> {
         self.write_and_read()
     }
 
-    /// Finds the network of the container from which requests to virtual IPs are made, on a node that is
-    /// spared.
+    /// Finds the network namespace of the probe container on an unaffected node.
     fn find_probe(&self) -> Result<()> {
         let (site, node) = (self.site, &self.steady[0]);
         let (name, place) = (format!("{PROBE}{node}"), format!("node.hostname=={node}"));
@@ -264,7 +263,7 @@ impl Scene<'_> {
         Ok(())
     }
 
-    /// Writes through every manager that will not be harmed, and reads through all of them.
+    /// Writes through every manager that is not a victim, and reads through all of them.
     fn write_and_read(&mut self) -> Result<()> {
         let (site, writers) = (self.site, self.aims.writers.clone());
         let all = site.managers()?;
@@ -344,7 +343,7 @@ impl Scene<'_> {
         self.measure("whole_again", started_at.elapsed().as_secs_f64() * 1e3, "ms", None, None);
         self.note("whole again");
         self.all_flow("after the repair")?;
-        // A silent node is given up soon, so that clients reach other tasks.
+        // An unresponsive node is soon marked down, so that clients reach other tasks.
         let spared = tasks.iter().filter(|task| !self.victims.contains(&task.node)).map(|task| &task.id);
         let spared: BTreeSet<&String> = spared
             .filter(|task| before.get(*task).is_some_and(|pid| self.before.get(*task) == Some(pid)))
@@ -352,10 +351,10 @@ impl Scene<'_> {
         self.count_cuts(since, &spared)
     }
 
-    /// Counts the held connections that ended although their tasks were spared.
+    /// Counts the long-lived connections that closed although their tasks were unaffected.
     fn count_cuts(&mut self, since: Duration, spared: &BTreeSet<&String>) -> Result<()> {
         let Some(talks) = &self.connections else { return Ok(()) };
-        // Packets sent while a link was cut are repeated at growing intervals.
+        // Packets sent while a link was cut are retransmitted with exponential backoff.
         let mended = self.now();
         self.site.until(
             "all long-lived connections resume or reconnect",
@@ -374,7 +373,7 @@ impl Scene<'_> {
         Ok(())
     }
 
-    /// Checks that no write is lost, no task runs twice, and no trace is left.
+    /// Checks that no write is lost, no task runs twice, and nothing has leaked.
     fn judge(&mut self) -> Result<()> {
         let last = written(&self.site.ask_any(&self.askable, &["service", "ls", "--format", "{{.Name}}"])?)?;
         let lost = self.history.lost(&last);
@@ -470,7 +469,7 @@ impl Scene<'_> {
         self.mark(words, false);
     }
 
-    /// Records that harm is done now, and returns the time.
+    /// Records that a fault is injected now, and returns the time.
     pub fn harm(&mut self, words: &str) -> Duration {
         self.mark(words, true);
         self.now()
@@ -534,7 +533,7 @@ impl Scene<'_> {
         tasks.into_iter().filter(Task::runs).map(|task| task.node).collect()
     }
 
-    /// A manager that can be asked.
+    /// A manager that can be queried.
     pub fn manager(&self) -> Result<String> {
         self.askable.first().cloned().context("the lab has no manager")
     }
@@ -544,7 +543,7 @@ impl Scene<'_> {
         self.site.leader(&self.askable)
     }
 
-    /// The requests by this path.
+    /// The requests sent over the path `way`.
     pub fn shots(&self, way: &str) -> Vec<Shot> {
         self.streams.get(way).map(Stream::shots).unwrap_or_default()
     }
@@ -590,7 +589,7 @@ impl Scene<'_> {
         self.wrong.extend(left);
     }
 
-    /// Waits until so many requests sent from now on have succeeded, by each path.
+    /// Waits until `count` requests sent from now on have succeeded on each path.
     pub fn flows(&self, count: usize) -> Result<()> {
         for (name, stream) in &self.streams {
             let flows = stream.flows(count, LOAD_TIMEOUT * self.site.pace);
@@ -599,14 +598,14 @@ impl Scene<'_> {
         Ok(())
     }
 
-    /// Measures the time of answers since then, without the slowest hundredth.
+    /// Measures the p99 response latency from `since` on.
     pub fn answer_times(&mut self, since: Duration) {
         for (way, name) in [("published port", "published_p99"), ("virtual IP", "vip_p99")] {
             self.slowest(way, name, since, 500.0, 3_000.0);
         }
     }
 
-    /// Measures the time of writes begun since then, without the slowest hundredth.
+    /// Measures the p99 latency of writes started from `since` on.
     pub fn write_times(&mut self, since: Duration, target: f64, limit: f64) {
         self.slowest("write", "write_p99", since, target, limit);
     }
@@ -620,13 +619,13 @@ impl Scene<'_> {
         }
     }
 
-    /// Reads all written names from a manager; the answer is checked against the others.
+    /// Reads all written names from a manager, and records the result for the consistency check.
     pub fn read_through(&self, node: &str) -> Result<()> {
         let words = ["service", "ls", "--format", "{{.Name}}"];
         self.history.read(|| written(&self.site.ask(node, &words)?))
     }
 
-    /// Checks that a link is really cut: the first node gets no answer from the second.
+    /// Checks that a link is really cut: the first node gets no response from the second.
     pub fn expect_cut(&mut self, from: &str, to: &str) -> Result<()> {
         let heard = self.site.lab()?.node(from).reaches(to, Duration::from_millis(300) * self.site.pace)?;
         self.expect(!heard, format!("{from} reaches {to} across the cut: the fault was not injected"));
@@ -639,8 +638,8 @@ impl Scene<'_> {
         self.failures_inside(since, target, limit);
     }
 
-    /// As [`Scene::failures`], for harm that loses nodes between `since` and `until`: requests that were open
-    /// to them then are lost as well, and are counted separately.
+    /// Like [`Scene::failures`], for a fault that takes nodes down between `since` and `until`. Requests in flight
+    /// to those nodes are lost too, and are counted separately.
     pub fn failures_beside_loss(&mut self, since: Duration, until: Duration) {
         self.settle();
         let mut cut = 0;
@@ -684,8 +683,7 @@ impl Scene<'_> {
         self.expect(!shots.is_empty(), format!("no request went to the {way}"));
     }
 
-    /// Counts the service's containers on nodes other than `lost` whose process is not the same as before the
-    /// harm.
+    /// Counts the service's containers on nodes other than `lost` whose process has changed since the fault.
     pub fn restarts(&mut self, lost: &[String]) -> Result<()> {
         if let Ground::Cluster(_) = self.site.ground {
             return Ok(());

@@ -17,9 +17,9 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::load::{Account, Shot};
 
-/// The most requests that are open at a time.
+/// The maximum number of in-flight requests.
 const OPEN_MAX: usize = 2000;
-/// The interval between checks whether requests are to come from another network.
+/// The interval between checks for a change of source network.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause after a network could not be entered.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -27,24 +27,24 @@ const RESPONSE_MAX: u64 = 1 << 20;
 
 /// The network from which requests are sent; it may change in the meantime.
 pub type SourceNetwork = Arc<Mutex<Option<Netns>>>;
-/// The addresses to ask in turn; these may change as well.
+/// The target addresses, used round-robin. They may change as well.
 pub type Targets = Arc<Mutex<Vec<SocketAddr>>>;
 
 /// The targets, source and rate of requests.
 #[derive(Debug, Clone)]
 pub struct RequestPlan {
-    /// Asked in turn.
+    /// Used round-robin.
     pub targets: Targets,
     /// The network to send from; `None` is this machine's.
     pub place: Option<SourceNetwork>,
     /// Requests a second.
     pub rate: u32,
-    /// Time for each request.
+    /// The timeout of each request.
     pub patience: Duration,
 }
 
 impl RequestPlan {
-    /// Sends requests until the account is closed.
+    /// Sends requests until `account` is closed.
     pub fn shoot(&self, zero: Instant, account: &Arc<Account>) {
         while !account.is_closed() {
             let place = self.place();
@@ -76,7 +76,7 @@ impl RequestPlan {
         inside.map(Some).ok_or_else(|| "there is no probe".to_owned())
     }
 
-    /// Sends requests until they are to come from another network, and waits for those that are open.
+    /// Sends requests until the source network changes, and then waits for those in flight.
     fn volley(&self, zero: Instant, account: &Arc<Account>, from: Option<&Netns>) -> Result<(), String> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| format!("cannot start a runtime: {error}"))?;

@@ -21,8 +21,8 @@ pub struct Line {
     pub unit: &'static str,
     /// The value that should not be exceeded.
     pub target: Option<f64>,
-    /// The value above which the drill has failed. A busy machine may miss targets, but promises are kept on
-    /// all.
+    /// The value above which the drill fails. A busy machine may miss targets, but guarantees must hold on any
+    /// machine.
     pub limit: Option<f64>,
     /// The seed of the drill's random choices.
     pub seed: u64,
@@ -37,7 +37,7 @@ pub struct Mark {
     pub at_ms: u64,
     /// Its description.
     pub words: String,
-    /// Whether it is the harm itself, to be marked in charts.
+    /// Whether this is the fault injection, which charts mark.
     pub harm: bool,
 }
 
@@ -52,13 +52,13 @@ pub struct Sample {
     pub tasks: BTreeMap<String, u32>,
 }
 
-/// Whether the promise was kept.
+/// Whether the guarantee held.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// The promise was kept.
+    /// The guarantee held.
     Passed,
-    /// The promise was not kept, or could not be tested; with the reasons, a sentence each.
+    /// The guarantee was violated or could not be tested, with one sentence per reason.
     Failed(Vec<String>),
 }
 
@@ -107,13 +107,13 @@ impl Measured {
         self.values.len()
     }
 
-    /// The value that so many percent of all do not exceed: the nearest rank. 0 if there are none.
+    /// The nearest-rank percentile, or 0 if there are no values.
     pub fn percentile(&self, percent: usize) -> f64 {
         let rank = (self.values.len() * percent).div_ceil(100).max(1);
         self.values.get(rank - 1).copied().unwrap_or(0.0)
     }
 
-    /// Whether the target was met: by all values, or by 99 percent of times. `None` if there is no target.
+    /// Whether the target was met: by all values or, for durations, by the 99th percentile. `None` without a target.
     pub fn met(&self) -> Option<bool> {
         let counts = if self.unit == "ms" { 99 } else { 100 };
         self.target.map(|target| self.percentile(counts) <= target)
@@ -140,7 +140,7 @@ impl Report {
         found
     }
 
-    /// Whether the promise was kept.
+    /// Whether the guarantee held.
     pub fn passed(&self) -> bool {
         self.verdict == Verdict::Passed
     }
@@ -160,7 +160,7 @@ pub fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The text for people: the verdict, the measured values, and the reasons of a failure.
+/// The human-readable form: the verdict, the measurements, and the reasons for a failure.
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let results = self.results();
@@ -208,7 +208,7 @@ pub fn machine() -> String {
     format!("{processors} processors, Linux {}, {busy}, {build}", kernel.unwrap_or_default())
 }
 
-/// The same with the kind of a lab's nodes, where these do not run this program on this kernel.
+/// Like [`machine`], plus the lab's backend if its nodes do not run this binary on the host kernel.
 pub fn machine_of(lab: &Lab) -> String {
     let program = lab.program().unwrap_or_default();
     let own = std::env::current_exe().is_ok_and(|own| own == program);
@@ -231,7 +231,7 @@ pub fn commit() -> String {
     let found =
         here.ancestors().map(|place| place.join(".git")).find(|place| place.exists()).and_then(|git| {
             let own = if git.is_dir() { git } else { read(&git)?.strip_prefix("gitdir: ")?.into() };
-            // A second work tree keeps its branches where the first one does.
+            // A linked worktree shares the refs of the main one.
             let common = read(&own.join("commondir")).map_or_else(|| own.clone(), |common| own.join(common));
             let head = read(&own.join("HEAD"))?;
             let Some(name) = head.strip_prefix("ref: ") else { return Some(head) };

@@ -1,4 +1,4 @@
-//! The scorecard: promises and measured values over all trials, as a generated page.
+//! The scorecard: a generated page of guarantees and measurements across all trials.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use super::result::{Measured, Report, Verdict, rounded};
 
-/// The sum of many reports.
+/// The aggregate of many reports.
 #[derive(Debug, Default)]
 pub struct Trials {
     drills: BTreeMap<String, Drilled>,
@@ -124,7 +124,7 @@ impl Trials {
     fn count(&mut self, told: ReportFields) {
         let drilled = self.drills.entry(told.drill).or_default();
         drilled.promise = told.promise;
-        // A drill that failed before the harm was done is a trial, too.
+        // A drill that failed before injecting its fault still counts as a trial.
         drilled.trials += told.rounds.max(1);
         drilled.failed += usize::from(told.verdict != Verdict::Passed);
         self.machines.insert(told.machine);
@@ -136,7 +136,7 @@ impl Trials {
     }
 }
 
-/// The fields of a report that count.
+/// The report fields that the scorecard uses.
 #[derive(Debug, Deserialize)]
 struct ReportFields {
     drill: String,
@@ -155,7 +155,7 @@ fn unknown() -> String {
     "a machine that is not told".into()
 }
 
-/// The fields of a result that count.
+/// The result fields that the scorecard uses.
 #[derive(Debug, Deserialize)]
 struct Written {
     goal: String,
@@ -166,7 +166,7 @@ struct Written {
     commit: String,
 }
 
-/// A figure of a benchmark, already summed up over its samples.
+/// A benchmark metric, already aggregated over its samples.
 #[derive(Debug, Deserialize)]
 struct Figure {
     goal: String,

@@ -13,12 +13,12 @@ use serde_json::Value;
 
 use crate::lab::{Caller, Disk, Lab, Power, containers_among};
 
-/// Time for a command that only reads. Other services may keep the lab's machine busy; how fast the cluster answers
-/// is measured by the drill's load.
+/// The timeout for a read-only command. It is generous because the host may be busy; the drill's load measures
+/// the cluster's latency.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time for a command that changes the cluster.
+/// The timeout for a command that changes the cluster.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
-/// How often a condition is looked at.
+/// How often a condition is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(30);
 
 /// A task as `service ps` shows it.
@@ -28,9 +28,9 @@ pub struct Task {
     /// Its id.
     #[serde(rename = "ID")]
     pub id: String,
-    /// Its name, behind a mark if a newer task has its slot.
+    /// Its name, prefixed with a marker if a newer task has its slot.
     pub name: String,
-    /// Its node's host name.
+    /// Its node's hostname.
     pub node: String,
     /// The desired state.
     pub desired_state: String,
@@ -41,7 +41,7 @@ pub struct Task {
 }
 
 impl Task {
-    /// Whether it runs and should.
+    /// Whether it is running and its desired state is running.
     pub fn runs(&self) -> bool {
         self.desired_state == "Running" && self.current_state.starts_with("Running")
     }
@@ -56,19 +56,19 @@ impl Task {
 /// A manager's view of the cluster.
 #[derive(Debug, Clone)]
 pub struct Account {
-    /// Host name of the leader it follows.
+    /// The hostname of the leader that it follows.
     pub leader: Option<String>,
     /// The term of the replicated log.
     pub term: u64,
     /// The index up to which it has applied the log.
     pub applied: u64,
-    /// Host names of nodes that are ready.
+    /// The hostnames of the nodes that are ready.
     pub ready: BTreeSet<String>,
     /// The number of voters that it can reach, itself included.
     pub voters: usize,
 }
 
-/// The place of the cluster under a drill.
+/// Where the cluster under test runs.
 #[derive(Debug, Clone, Copy)]
 pub enum Ground<'a> {
     /// On a lab.
@@ -77,12 +77,12 @@ pub enum Ground<'a> {
     Cluster(&'a Caller),
 }
 
-/// The cluster under a drill.
+/// The cluster under test.
 #[derive(Debug, Clone, Copy)]
 pub struct Site<'a> {
-    /// Its place.
+    /// Where it runs.
     pub ground: Ground<'a>,
-    /// The factor by which everything may take longer than usual.
+    /// The multiplier for timeouts.
     pub pace: u32,
     /// Set when the drill is to stop waiting.
     pub stop: &'a AtomicBool,
@@ -144,7 +144,7 @@ impl Site<'_> {
         self.caller(node)?.call(words, QUERY_TIMEOUT * self.pace)?.ok()
     }
 
-    /// Asks the daemons of these nodes, one after the other, until one answers.
+    /// Queries the daemons of these nodes in order until one responds.
     pub fn ask_any(&self, nodes: &[String], words: &[&str]) -> Result<String> {
         let mut why = None;
         for node in nodes {
@@ -161,7 +161,7 @@ impl Site<'_> {
         self.caller(node)?.call(words, COMMAND_TIMEOUT * self.pace)?.ok()
     }
 
-    /// As [`Self::act`], with a command whose words have no spaces.
+    /// Like [`Self::act`], for a command line whose arguments contain no spaces.
     pub fn act_line(&self, node: &str, line: &str) -> Result<String> {
         self.act(node, &line.split_whitespace().collect::<Vec<_>>())
     }
@@ -210,7 +210,7 @@ impl Site<'_> {
             .collect()
     }
 
-    /// Waits until exactly so many tasks of a service run, and no other is wanted.
+    /// Waits until exactly `count` tasks of a service are running, and no other task should be.
     pub fn runs(&self, nodes: &[String], service: &str, count: usize, bound: Duration) -> Result<Vec<Task>> {
         let mut found = Vec::new();
         self.until(&format!("{service} has {count} running tasks"), bound, || {
@@ -223,7 +223,7 @@ impl Site<'_> {
         Ok(found)
     }
 
-    /// Waits until no update of a service goes on: one that was held up by a fault replaces tasks when that is over.
+    /// Waits until a service has no update in progress: one that a fault delayed would replace tasks afterward.
     pub fn is_not_updated(&self, nodes: &[String], service: &str, bound: Duration) -> Result<()> {
         self.until(&format!("the update of {service} is over"), bound, || {
             let words = ["service", "inspect", service, "--format", "{{json .UpdateStatus}}"];
@@ -266,8 +266,8 @@ impl Site<'_> {
         let Ground::Lab(lab) = self.ground else { return Ok(()) };
         lab.heal()?;
         let nodes = lab.status()?.nodes;
-        // If all clocks were advanced, so were the certificates: only clocks that differ from the others are
-        // set right.
+        // If all clocks were advanced, so were the certificates, so reset only the clocks that differ from the
+        // others.
         let mut clocks: Vec<i64> = nodes.iter().map(|node| node.clock_ms).collect();
         clocks.sort_unstable();
         let right = clocks.get(clocks.len() / 2).copied().unwrap_or(0);
@@ -288,7 +288,7 @@ impl Site<'_> {
         Ok(())
     }
 
-    /// Waits until a condition holds. When the time is up, the error quotes the last obstacle.
+    /// Waits until a condition holds. On timeout, the error includes the last failure.
     pub fn until(self, what: &str, bound: Duration, mut holds: impl FnMut() -> Result<()>) -> Result<()> {
         let (started_at, bound) = (Instant::now(), bound * self.pace);
         loop {
@@ -329,8 +329,7 @@ impl Site<'_> {
         self.nodes()?.into_iter().map(of).collect()
     }
 
-    /// The first process of each task's container on the lab's nodes, by task id; empty if the cluster is no
-    /// lab.
+    /// The init process of each task's container on the lab's nodes, by task ID; empty if the cluster is not a lab.
     pub fn containers(&self) -> Result<BTreeMap<String, i32>> {
         match self.ground {
             Ground::Lab(lab) => lab.containers(),

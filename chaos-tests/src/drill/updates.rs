@@ -16,8 +16,7 @@ use super::phases::{SERVICE, Scene};
 pub const LOAD: Load = Load {
     replicas: 10,
     options: "--health-http /healthz:80 --health-start-period 20s --health-start-interval 100ms",
-    // So small that new tasks get addresses that others have just given up. The addresses of RFC 2544 are
-    // unused otherwise.
+    // Small enough that new tasks reuse addresses that were just released. The RFC 2544 range is otherwise unused.
     network: "--subnet 198.18.218.0/27",
     virtual_ip: 510,
     published: 40,
@@ -25,7 +24,7 @@ pub const LOAD: Load = Load {
     write_pause: Duration::from_millis(400),
 };
 
-/// The least requests a second that must have gone to the virtual IP.
+/// The minimum request rate to the virtual IP, per second.
 const RATE: f64 = 500.0;
 /// Time for one update.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -34,7 +33,7 @@ const MIDDLE: usize = 4;
 /// Whether the new task starts before the old one stops, or after.
 pub const ORDERS: [&str; 2] = ["start-first", "stop-first"];
 
-/// The losses with a node.
+/// The connections lost with a node.
 struct Loss {
     /// When the node was lost: not before `from`, and not after `to`.
     from: Duration,
@@ -123,7 +122,7 @@ fn strike(scene: &mut Scene<'_>, victim: &str) -> Result<Loss> {
     let from = scene.harm(&format!("{victim} loses power"));
     scene.site.lab()?.kill(victim)?;
     let to = scene.now();
-    // Read before the loss is noticed, because then the tracked connections are forgotten.
+    // Read these before the failure is detected, which flushes the conntrack entries.
     let ports = scene.ports_into(&addresses)?;
     Ok(Loss { from, to, ports })
 }

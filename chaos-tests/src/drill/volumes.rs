@@ -99,7 +99,7 @@ fn make_moves(scene: &mut Scene<'_>, volume: &str, address: IpAddr) -> Result<()
     Ok(())
 }
 
-/// Kills a node's daemon or cuts its power, and brings it back at once or after the cluster has given it up.
+/// Kills a node's daemon or cuts its power, and restores it immediately or after the cluster has marked it down.
 fn kill(scene: &mut Scene<'_>, node: &str, victim: Victim) -> Result<()> {
     let lab = scene.site.lab()?;
     if scene.chance(2) == 0 {

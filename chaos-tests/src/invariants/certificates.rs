@@ -4,7 +4,7 @@ use super::{Finding, Step, fail};
 use rswarm_control::model::{HTTP_LABEL, HostCertificate, Node, NodeStatus};
 use rswarm_control::{Change, State, level};
 
-/// Whether a node answers over HTTP, and so needs the certificates with their keys. No other node may have them.
+/// Whether a node serves HTTP, and so needs the certificates and their keys. No other node may have them.
 pub(crate) fn has_gateway(node: &Node) -> bool {
     node.status != NodeStatus::Left
         && level::of(&node.description) >= level::HTTP_ROUTES
@@ -16,7 +16,7 @@ fn is_routed(state: &State, host: &str) -> bool {
     routes.any(|route| route.address.split('/').next() == Some(host))
 }
 
-/// Checks that no order that an authority has taken is given up for another.
+/// Checks that no order that the CA has accepted is abandoned for another.
 pub(super) fn go_on(step: &Step<'_>) -> Finding {
     for change in &step.proposal.changes {
         let Change::SetCertificate { host, certificate: Some(next), .. } = change else { continue };
@@ -29,7 +29,7 @@ pub(super) fn go_on(step: &Step<'_>) -> Finding {
     Ok(())
 }
 
-/// Checks that a host with a route keeps its certificate until that ends.
+/// Checks that a host with a route keeps its certificate until it expires.
 pub(super) fn stay(step: &Step<'_>) -> Finding {
     let is_there = |state: &State, known: &HostCertificate| {
         known.secret.is_some_and(|secret| state.content(secret).is_some())

@@ -10,7 +10,7 @@ fn files(spec: &TaskSpec) -> impl Iterator<Item = PayloadId> {
     profiles.flat_map(|profile| profile.secrets.iter().chain(&profile.configs)).map(|file| file.payload)
 }
 
-/// Checks that nothing names bytes that were dropped.
+/// Checks that nothing references a deleted payload.
 pub(super) fn exist(state: &State) -> Finding {
     let known: BTreeSet<PayloadId> = state.payloads().map(|payload| payload.id).collect();
     for content in state.contents() {
@@ -27,7 +27,7 @@ pub(super) fn exist(state: &State) -> Finding {
         }
     }
     for release in state.releases() {
-        // A secret or config that the set itself declares is named among its contents.
+        // A secret or config that the apply set itself declares is listed among its contents.
         let mut named = release.payloads().filter(|payload| *payload != PayloadId::default());
         if let Some(gone) = named.find(|payload| !known.contains(payload)) {
             let (number, owner) = (release.number, &release.set.owner);
@@ -42,7 +42,7 @@ pub(super) fn exist(state: &State) -> Finding {
     Ok(())
 }
 
-/// Checks that each node is told the bytes that its live tasks and its gateway need, and no others.
+/// Checks that each node receives exactly the payloads that its live tasks and its gateway need.
 pub(super) fn delivered(state: &State) -> Finding {
     if state.payloads().next().is_none() {
         return Ok(());

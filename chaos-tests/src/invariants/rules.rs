@@ -1,5 +1,4 @@
-//! The newer placement rules, written a second time on purpose: a check that calls the checked code finds
-//! nothing.
+//! The newer placement rules, deliberately reimplemented: a check that calls the code under test finds nothing.
 
 use super::{Finding, Step, fail};
 use rswarm_control::model::{AffinityRule, Effect, GenericResource, Node, Placement, Task};
@@ -26,8 +25,8 @@ fn others(state: &State, node: NodeId, service: ServiceId, but: &Task) -> usize 
     state.tasks_on(node).filter(stays).count()
 }
 
-/// Checks a newly placed task's rules about its neighbours, limited to those that only the leader can have
-/// changed since it decided.
+/// Checks a newly placed task's rules about colocated tasks, limited to those whose inputs only the leader can
+/// have changed since its decision.
 pub(super) fn neighbours(step: &Step<'_>) -> Finding {
     let state = step.after;
     for change in &step.proposal.changes {
@@ -62,7 +61,7 @@ fn held(state: &State, node: NodeId, kind: &str) -> u64 {
     live.filter_map(|task| task.spec.resources.generic.get(kind)).sum()
 }
 
-/// Checks that no node gives more than it has, and no named resource twice.
+/// Checks that no node is overcommitted, and that no named resource is assigned twice.
 pub(super) fn generic(state: &State) -> Finding {
     for node in state.nodes() {
         for (kind, stock) in &node.description.generic {

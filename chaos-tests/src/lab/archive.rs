@@ -28,18 +28,18 @@ use super::{
     vm::Backend,
 };
 
-/// Raised when older programs could not load a saved lab.
+/// The format version, incremented when older binaries could not load a saved lab.
 const FORMAT: u32 = 1;
 /// The first entry, which the others depend on.
 const MANIFEST: &str = "lab.json";
-/// A longer first entry cannot be a lab's.
+/// The maximum size of a valid manifest.
 const MANIFEST_MAX: u64 = 4 << 20;
-/// The prefix of extended attributes in the archive. Their values are written in hexadecimal digits, because a
-/// reader of tar takes a line feed for the end of a value.
+/// The prefix of extended attributes in the archive. Values are hex-encoded, because the tar reader treats a line
+/// feed as the end of a value.
 const XATTR: &str = "RSWARM.xattr.";
-/// An attribute may not be longer, by Linux's rules.
+/// Linux's size limit for an extended attribute.
 const XATTR_MAX: usize = 64 << 10;
-/// The size of the pieces in which holes are looked for.
+/// The chunk size for detecting holes in sparse files.
 const CHUNK_SIZE: usize = 64 << 10;
 const NO_DEBIAN: &str =
     "labs of Debian nodes cannot be saved or loaded: their disks depend on a base image on the same machine";
@@ -152,8 +152,8 @@ impl Lab {
         Ok(file.sync_all()?)
     }
 
-    /// Makes a lab from a file, under its name or another, and switches all nodes on. If the original lab
-    /// still uses its network, this machine has no cable into the new one.
+    /// Creates a lab from an archive, under its saved name or another, and powers on all nodes. If the original lab
+    /// still uses its subnet, the host has no link to the new one.
     pub fn load(
         base: &Path,
         name: &str,
@@ -232,7 +232,7 @@ impl Lab {
     }
 }
 
-/// An archive being written, and the files already in it that have several names.
+/// An archive being written, and the hard-linked files already in it.
 struct ArchiveWriter<'a, W: io::Write> {
     archive: &'a mut Builder<W>,
     seen: BTreeMap<(u64, u64), PathBuf>,
@@ -406,7 +406,7 @@ fn beneath(root: &OwnedFd, path: &Path) -> Result<(OwnedFd, PathBuf)> {
     Ok((opened.context("cannot open the parent directory")?, name.into()))
 }
 
-/// Leaves out zeros: the disks of machines are mostly empty.
+/// Skips runs of zeros, because VM disks are mostly empty.
 fn copy_sparse(from: &mut impl Read, to: &mut File) -> Result<()> {
     use std::os::unix::fs::FileExt;
     let (mut chunk, mut at) = (vec![0; CHUNK_SIZE], 0_u64);

@@ -100,7 +100,7 @@ impl Lab {
         self.boot_all(record, &[name.to_owned()], &mut |_, _| (), &AtomicBool::new(false))
     }
 
-    /// Switches nodes on, some at a time, and starts their daemons once all cables are connected.
+    /// Powers on nodes in batches, and starts their daemons once all links are connected.
     pub(super) fn boot_all(
         &self,
         record: &mut Record,
@@ -175,7 +175,7 @@ impl Lab {
         self.begin(record, names, progress, interrupted)
     }
 
-    /// Starts the daemons of nodes that are on, as soon as the nodes take orders. On Debian nodes, systemd
+    /// Starts the daemons of powered-on nodes as soon as the nodes accept control commands. On Debian nodes, systemd
     /// starts them.
     pub(super) fn begin(
         &self,
@@ -264,7 +264,7 @@ impl Lab {
         let on = record.nodes.iter().filter(|node| node.init.is_some_and(Process::is_alive));
         let ports: Vec<Port> = on.map(|node| Port { name: node.name.clone(), number: node.number }).collect();
         if !record.links.is_empty() || wire::has(switch, links::DEVICE)? {
-            // The switch reads the faults before packets are led to its device.
+            // The switch must read the faults before packets are routed to its TUN device.
             record.write(&self.directory)?;
             switch.signal(Signal::HUP).context("cannot signal the switch")?;
         }

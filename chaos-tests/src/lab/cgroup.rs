@@ -14,24 +14,23 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 
-/// The directory of all labs' groups, under each hierarchy's root.
+/// The parent directory of all labs' cgroups, under each hierarchy's root.
 const ROOT: &str = "rswarm-lab";
 
 /// The leaf that holds a node's own processes.
 const LEAF: &str = "machine";
 
-/// The controllers of the first version that a node's processes are put under. `cpuset` is missing because a
-/// new group of it accepts no process before it is set up.
+/// The cgroup v1 controllers for a node's processes. `cpuset` is omitted because a new cpuset cgroup accepts no
+/// process until it is configured.
 const CONTROLLERS: [&str; 7] = ["freezer", "pids", "memory", "cpu", "cpuacct", "blkio", "devices"];
 
-/// The period in which the processor's time is shared out, in µs: a process that has used its share stands
-/// still for less than that.
+/// The CFS bandwidth period, in µs. A process that has used its quota is throttled for less than this.
 const PERIOD_US: u32 = 20_000;
 
-/// How long a freeze, a thaw or a removal may take before it is called a failure.
+/// The timeout for freezing, thawing or removing a cgroup.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The groups of one path, in every hierarchy of this machine.
+/// The cgroups with one path, in every hierarchy of the host.
 #[derive(Debug, Clone)]
 pub struct Groups {
     /// The path below each hierarchy's root, with a leading slash.
@@ -41,9 +40,9 @@ pub struct Groups {
 
 #[derive(Debug, Clone, Default)]
 struct Hierarchies {
-    /// Mount points of the first version, those of [`CONTROLLERS`] only.
+    /// The cgroup v1 mount points of [`CONTROLLERS`].
     v1: Vec<PathBuf>,
-    /// The mount point of the freezer of the first version.
+    /// The mount point of the cgroup v1 freezer.
     freezer: Option<PathBuf>,
     /// The mount point of the unified hierarchy.
     unified: Option<PathBuf>,
@@ -63,12 +62,12 @@ impl Groups {
         &self.path
     }
 
-    /// Whether there are control groups. In a user namespace there are none: see [`super::freeze`].
+    /// Whether cgroups are available. In a user namespace they are not: see [`super::freeze`].
     pub fn exist(&self) -> bool {
         self.hierarchies.roots().next().is_some()
     }
 
-    /// Makes the groups, with a leaf for the node's own processes. Existing groups are left as they are.
+    /// Creates the cgroups, with a leaf for the node's own processes. Existing cgroups are left unchanged.
     pub fn create(&self) -> Result<()> {
         for directory in self.directories() {
             let leaf = directory.join(LEAF);
@@ -129,7 +128,7 @@ impl Groups {
         Ok(())
     }
 
-    /// Limits the node's own processes together to so many percent of one processor; `None` removes the limit.
+    /// Limits the node's own processes to `percent` of one CPU in total; `None` removes the limit.
     pub fn slow_down(&self, percent: Option<u32>) -> Result<()> {
         let quota = percent.map(|percent| u64::from(percent) * u64::from(PERIOD_US) / 100);
         let leaf = |root: &PathBuf| below(root, &self.path).join(LEAF);
@@ -149,7 +148,7 @@ impl Groups {
         set(&file, &format!("{quota} {PERIOD_US}"))
     }
 
-    /// The files with this limit, of the first version and of the unified hierarchy, if they exist.
+    /// The I/O limit files of cgroup v1 and v2, if they exist.
     fn throttles(&self) -> (Option<PathBuf>, Option<PathBuf>) {
         let leaf = |root: &PathBuf| below(root, &self.path).join(LEAF);
         let mut old =
@@ -158,12 +157,12 @@ impl Groups {
         (old.find(|file| file.exists()), new.find(|file| file.exists()))
     }
 
-    /// Freezes all processes of the group, and returns once they stand still.
+    /// Freezes all processes in the cgroup, and waits until they are frozen.
     pub fn freeze(&self) -> Result<()> {
         self.set_frozen(true)
     }
 
-    /// Lets the frozen processes go on.
+    /// Resumes the frozen processes.
     pub fn thaw(&self) -> Result<()> {
         self.set_frozen(false)
     }
@@ -277,8 +276,7 @@ impl Groups {
         }
     }
 
-    /// Thaws this group and all below it, whichever program froze them: a process frozen by the freezer of the
-    /// first version does not die.
+    /// Thaws this cgroup and its descendants, whoever froze them: a process frozen by cgroup v1 cannot be killed.
     fn thaw_everything(&self) -> io::Result<()> {
         for root in self.hierarchies.freezer.iter() {
             walk(&below(root, &self.path), &mut |group| {
@@ -292,7 +290,7 @@ impl Groups {
 impl Hierarchies {
     fn mounted() -> Self {
         if super::rootless::is_inside() {
-            // The hierarchies are visible, but belong to the machine's root.
+            // The hierarchies are visible, but are owned by the host's root user.
             return Self::default();
         }
         let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
@@ -323,8 +321,8 @@ impl Hierarchies {
     }
 }
 
-/// Lets the groups on the path pass on every controller they have. A controller that cannot be passed on is
-/// left out: then its limits are not enforced, which the node's executor reports.
+/// Enables every available controller for the children of each cgroup on the path. A controller that cannot be
+/// delegated is skipped: its limits are then not enforced, which the node's executor reports.
 fn delegate(root: &Path, path: &str) {
     let mut group = root.to_path_buf();
     for step in path.trim_matches('/').split('/').map(Some).chain([None]) {

@@ -20,7 +20,7 @@ use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 
 use super::{Lab, orders::order, record::NodeRecord, running, vm};
 
-/// The smallest disk a node can begin on, in bytes: its image and two segments of a manager's log.
+/// The minimum disk size of a node, in bytes: enough for its image and two Raft log segments.
 pub const DISK_MIN: u64 = 256 << 20;
 
 /// The state of a node's disk.
@@ -30,13 +30,13 @@ pub enum Disk {
     Well,
     /// The node's daemon can make at most so many writes a second.
     Slow(u32),
-    /// No room is left.
+    /// No space is left.
     Full,
     /// Every write fails.
     Failing,
 }
 
-/// The room that is left on a full disk, in bytes.
+/// The space that remains on a full disk, in bytes.
 const LEFT: u64 = 64 << 10;
 /// The file that fills a disk, beside the state directory or in it.
 const BALLAST: &str = "ballast";
@@ -118,7 +118,7 @@ fn empty(ballast: &Path) -> Result<()> {
     }
 }
 
-/// The number of the disk that a directory lies on. Control groups know whole disks, no partitions.
+/// The device number of the disk that holds a directory. cgroup I/O limits apply to whole disks, not partitions.
 fn disk_of(directory: &Path) -> Result<String> {
     let device =
         fs::metadata(directory).with_context(|| format!("cannot stat {}", directory.display()))?.dev();

@@ -19,13 +19,12 @@ use super::{
     running,
 };
 
-/// The slowest that a node's processor can be made, in percent of one: the kernel hands out no less than 1 ms
-/// at a time.
+/// The lowest CPU limit of a node, in percent of one CPU: the kernel's minimum quota is 1 ms.
 pub const PROCESSOR_MIN: u32 = 5;
 
 impl Lab {
-    /// Powers a node off: its cable goes dead, then all its processes die at once. Only its disk is left. Does
-    /// nothing if the node is off.
+    /// Powers a node off: its link goes down, then all its processes are killed at once. Only its disk remains.
+    /// Does nothing if the node is off.
     pub fn kill(&self, name: &str) -> Result<()> {
         self.change(|record| {
             let node = record.node(name)?.clone();
@@ -35,7 +34,7 @@ impl Lab {
         })
     }
 
-    /// Freezes all processes of a node. Its kernel still answers packets that need no process.
+    /// Freezes all processes of a node. Its kernel still responds to packets that need no process.
     pub fn pause(&self, name: &str) -> Result<()> {
         self.change(|record| {
             let init = running(record.node(name)?)?;
@@ -47,7 +46,7 @@ impl Lab {
         })
     }
 
-    /// Lets a paused node go on.
+    /// Resumes a paused node.
     pub fn resume(&self, name: &str) -> Result<()> {
         self.change(|record| {
             let init = running(record.node(name)?)?;
@@ -59,12 +58,11 @@ impl Lab {
         })
     }
 
-    /// Limits a node's daemon, or its emulated machine, to so many percent of one processor; `None` removes
-    /// the limit. So does switching the node off.
+    /// Limits a node's daemon, or its VM, to `percent` of one CPU. `None` removes the limit, as does powering the
+    /// node off.
     ///
     /// # Errors
-    /// If the node is off, if the limit is less than [`PROCESSOR_MIN`], or if no control group here can set
-    /// it.
+    /// If the node is off, if the limit is less than [`PROCESSOR_MIN`], or if no cgroup here can enforce it.
     pub fn set_processor(&self, name: &str, percent: Option<u32>) -> Result<()> {
         if percent.is_some_and(|percent| percent < PROCESSOR_MIN) {
             bail!("the CPU limit must be at least {PROCESSOR_MIN}%; use `rswarm lab pause` to freeze a node");
@@ -178,8 +176,8 @@ impl Lab {
         })
     }
 
-    /// Sets a node's clock so many milliseconds ahead of this machine's, or behind it; its daemon notices at
-    /// once. The difference survives a power cycle. Containers see this machine's clock.
+    /// Offsets a node's clock from the host's by `ahead_ms`, which may be negative. Its daemon notices immediately.
+    /// The offset survives a power cycle. Containers see the host's clock.
     pub fn set_clock(&self, name: &str, ahead_ms: i64) -> Result<()> {
         self.change(|record| {
             let node = record.node(name)?;
@@ -203,7 +201,7 @@ impl Lab {
         self.end_daemon(name, "kill")
     }
 
-    /// Asks a node's daemon to end, and returns once it has.
+    /// Stops a node's daemon gracefully, and waits for it to exit.
     pub fn daemon_stop(&self, name: &str) -> Result<()> {
         self.end_daemon(name, "stop")
     }
@@ -213,8 +211,8 @@ impl Lab {
         order(running(self.record()?.node(name)?)?, "start").map(drop)
     }
 
-    /// Replaces a node's daemon by one from another file, as an upgrade does, and returns once that one has replaced the
-    /// node's gateway.
+    /// Replaces a node's daemon with one from another binary, as an upgrade does, and waits until the new daemon has
+    /// replaced the node's gateway.
     pub fn daemon_upgrade(&self, name: &str) -> Result<()> {
         self.daemon_stop(name)?;
         let init = running(self.record()?.node(name)?)?;

@@ -24,16 +24,16 @@ use super::{
 /// The port of the control plane, on every node.
 pub(super) const CONTROL_PORT: u16 = 2377;
 
-/// The published port of the demonstration, on every node.
+/// The published port of the demo service, on every node.
 pub const DEMO_PORT: u16 = 8080;
 
 /// The number of workers that join at a time.
 const JOIN_CONCURRENCY: usize = 8;
 
-/// Time for one command.
+/// The timeout for one command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Time for the demonstration from its creation to its first answer.
+/// The timeout from creating the demo service to its first response.
 const DEMO_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Lab {
@@ -126,8 +126,8 @@ impl Lab {
         Ok(())
     }
 
-    /// Runs the built-in demonstration, one replica per node, and waits until it answers this machine. Returns
-    /// its address.
+    /// Runs the built-in demo service, one replica per node, and waits until it responds to the host. Returns its
+    /// address.
     pub fn demo(&self, progress: Progress<'_>, interrupted: &AtomicBool) -> Result<String> {
         let nodes = self.record()?.nodes;
         let first = nodes.first().context("a lab has a node")?;
@@ -172,7 +172,7 @@ impl Lab {
         let init = running(self.record()?.node(name)?)?;
         let socket = format!("/proc/{}/root{SOCKET}", init.pid);
         let is_vm = self.record()?.backend.is_vm();
-        // The socket of a machine exists before its daemon listens.
+        // A VM's socket exists before its daemon listens.
         let listens = || match is_vm {
             true => order(init, "listens").is_ok_and(|output| output == "yes"),
             false => UnixStream::connect(&socket).is_ok(),

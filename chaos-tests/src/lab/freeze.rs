@@ -17,10 +17,10 @@ use super::{
     process::{self, Process},
 };
 
-/// How often to look again.
+/// The interval between checks of the process states.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The processes of the node whose first process is `init`, with that one.
+/// The processes of the node whose init process is `init`, including `init`.
 pub(super) fn members(init: Process) -> Vec<Process> {
     let namespace = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
     let Some(own) = namespace(init.pid).filter(|_| init.is_alive()) else { return Vec::new() };
@@ -62,9 +62,9 @@ pub(super) fn stop(init: Process) -> Result<()> {
     }
 }
 
-/// Lets all processes of a node go on.
+/// Resumes all processes of a node.
 pub(super) fn resume_processes(init: Process) -> Result<()> {
-    // The first process continues last: while it is stopped, the node counts as paused.
+    // Resume the init process last: while it is stopped, the node is considered paused.
     for process in members(init).into_iter().rev() {
         process.signal(Signal::CONT).context("cannot resume a process")?;
     }

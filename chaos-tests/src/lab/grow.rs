@@ -10,7 +10,7 @@ use super::{
 };
 
 impl Lab {
-    /// Switches so many more nodes on, with daemons that wait for a command to join. Returns their names.
+    /// Powers on `count` more nodes, whose daemons wait for a join command. Returns their names.
     ///
     /// After an error, all of them are removed again.
     pub fn grow(&self, count: u8) -> Result<Vec<String>> {

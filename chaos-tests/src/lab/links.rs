@@ -34,16 +34,16 @@ use serde::{Deserialize, Serialize};
 use super::record::Record;
 use crate::world::rng::Rng;
 
-/// The device that faulty links lead through.
+/// The TUN device that degraded links are routed through.
 pub(super) const DEVICE: &str = "worse";
 
-/// The most packets that wait, of all links together; more are lost, as in a router.
+/// The maximum number of queued packets across all links. Further packets are dropped, as in a router.
 const WAITING_MAX: usize = 20_000;
 /// A packet that would wait longer than this for its link is lost.
 const QUEUE_MAX: Duration = Duration::from_millis(500);
 const PACKET_MAX: usize = 64 << 10;
 
-/// The faults of one direction of a link. Chances are in hundredths of a percent.
+/// The faults of one direction of a link. Probabilities are in hundredths of a percent.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
     /// How many of 10 000 packets are lost.
@@ -75,7 +75,7 @@ impl Link {
     }
 }
 
-/// The text for people: `loss 5%, delay 20ms ± 5ms`.
+/// The human-readable form: `loss 5%, delay 20ms ± 5ms`.
 impl std::fmt::Display for Link {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut words = Vec::new();

@@ -51,14 +51,13 @@ pub(super) const ENTER: &str = "lab-enter";
 /// The socket of a node's daemon, inside the node.
 pub(super) const SOCKET: &str = "/run/rswarm/rswarm.sock";
 
-/// The socket on which a node's first process takes orders, inside the node.
+/// The control socket of a node's init process, inside the node.
 pub(super) const ORDERS: &str = "/run/lab/init.sock";
 
-/// The environment variable that tells a daemon, and the command line in a node, by how much their clock is
-/// wrong; it names a file.
+/// The environment variable that names the file with the clock offset, for the daemon and the CLI in a node.
 const CLOCK: &str = "RSWARM_LAB_CLOCK";
 
-/// The variable with the capacity that a daemon reports: billionths of processors, and bytes of memory.
+/// The environment variable with the capacity that a daemon reports: nano-CPUs and bytes of memory.
 const CAPACITY: &str = "RSWARM_LAB_CAPACITY";
 
 /// The name of the clock's file, in a node's directory.
@@ -70,8 +69,8 @@ const BIN: &str = "/run/lab/bin";
 /// The search path of root on an ordinary system.
 pub(super) const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The namespaces of a node. It has no control group namespace, because the daemon is given the path of its
-/// containers' groups.
+/// The namespaces of a node. There is no cgroup namespace, because the daemon is given the path of its containers'
+/// cgroups.
 const NAMESPACES: CloneFlags = CloneFlags::CLONE_NEWNS
     .union(CloneFlags::CLONE_NEWPID)
     .union(CloneFlags::CLONE_NEWNET)
@@ -189,13 +188,13 @@ pub(super) fn announce_ready() -> Result<()> {
     dup2_stdout(std::io::stderr()).context("cannot redirect standard output")
 }
 
-/// The state of a node's first process.
+/// The state of a node's init process.
 pub(super) struct Machine {
     command: Vec<OsString>,
     /// The file from which the daemon runs after an upgrade.
     next_program: PathBuf,
     log: Log,
-    /// The file with the clock's difference; a node with a kernel of its own has its own clock.
+    /// The file with the clock offset. A VM node has its own clock instead.
     clock: Option<PathBuf>,
     capacity: Option<Capacity>,
     daemon: Daemon,
@@ -246,7 +245,7 @@ impl Machine {
         })
     }
 
-    /// The state of the first process in a machine with a kernel of its own, which is set up already.
+    /// The state of the init process in a VM that is already set up.
     pub(super) fn inside(command: Vec<String>, log: Log, capacity: Option<Capacity>) -> Result<Self> {
         let signals = catch_signals()?;
         let command = command.into_iter().map(OsString::from).collect();
@@ -255,13 +254,13 @@ impl Machine {
         Ok(Self { command, next_program, log, clock: None, capacity, daemon, orders: listen()?, signals })
     }
 
-    /// The first process's signal mask is its own, but would be inherited.
+    /// Clears the child's signal mask, which it would otherwise inherit from the init process.
     pub(super) fn without_mask(command: &mut Command) -> &mut Command {
         // SAFETY: the closure makes one system call and touches no memory of the parent's.
         unsafe { command.pre_exec(|| SigSet::empty().thread_set_mask().map_err(std::io::Error::from)) }
     }
 
-    /// Reaps children and takes orders until told to switch off.
+    /// Reaps children and handles control commands until told to power off.
     pub(super) fn run(&mut self) -> Result<()> {
         loop {
             let mut ready =
@@ -281,7 +280,7 @@ impl Machine {
                 self.reap();
             }
             if ordered && let Ok((stream, _)) = self.orders.accept() {
-                // A caller that disconnects or sends nonsense harms only itself.
+                // A client that disconnects or sends an invalid command affects only itself.
                 if let Err(error) = self.obey(stream) {
                     eprintln!("{INIT}: a command failed: {error:#}");
                 }
@@ -299,7 +298,7 @@ impl Machine {
         }
     }
 
-    /// Takes one order: one line in, one line out.
+    /// Handles one control command: one request line, one response line.
     fn obey(&mut self, stream: UnixStream) -> Result<()> {
         stream.set_read_timeout(Some(Duration::from_secs(1)))?;
         stream.set_write_timeout(Some(Duration::from_secs(1)))?;
@@ -386,7 +385,7 @@ impl Machine {
 
     fn stop(&mut self, signal: Signal) {
         if let Daemon::Running(pid) = self.daemon {
-            // The child has not been waited for, so the number is still its own.
+            // The child has not been reaped, so its PID cannot have been reused.
             let _ = kill(pid, signal);
         }
     }
@@ -400,7 +399,7 @@ impl Machine {
     }
 }
 
-/// The signals that a first process needs: the end of a child, and the request to end.
+/// The signals that an init process handles: child exit and termination requests.
 fn catch_signals() -> Result<SignalFd> {
     let mut mask = SigSet::empty();
     mask.add(Signal::SIGCHLD);
@@ -437,7 +436,7 @@ fn daemon_command(own: &Path, groups: &Groups) -> Vec<OsString> {
     words
 }
 
-/// By how many milliseconds the clock of the node with this directory is to be ahead.
+/// The clock offset of the node with this directory, in milliseconds.
 pub(super) fn clock_of(own: &Path) -> i64 {
     let output = fs::read_to_string(own.join(CLOCK_FILE));
     output.ok().and_then(|output| output.trim().parse().ok()).unwrap_or(0)
@@ -577,7 +576,7 @@ fn enter(arguments: &[OsString]) -> Result<ExitCode> {
             return Ok(ExitCode::from(if missing { 127 } else { 126 }));
         }
     };
-    // Signals from the terminal reach the command directly; this process waits for its decision.
+    // Signals from the terminal reach the command directly; this process only waits for it to exit.
     for typed in [Signal::SIGINT, Signal::SIGQUIT] {
         // SAFETY: ignoring a signal installs no code of ours.
         unsafe { signal(typed, SigHandler::SigIgn) }.context("cannot ignore a signal")?;

@@ -54,7 +54,7 @@ pub use remove::traces;
 pub use status::{NodeStatus, Power, Status, containers_among};
 pub use vm::{Backend, debian::HostService};
 
-/// Time for a process to die, a node to boot, or a daemon to obey.
+/// The timeout for a process to exit, a node to boot, or a daemon to carry out a command.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The settings of a new lab.
@@ -223,7 +223,7 @@ pub struct Lab {
     owned: bool,
 }
 
-/// Receives the progress of a lab: the subject (a node, or the lab's name) and a few words.
+/// A progress callback, called with the subject (a node or the lab's name) and a short message.
 pub type Progress<'a> = &'a mut dyn FnMut(&str, &str);
 
 impl Lab {
@@ -287,7 +287,7 @@ impl Lab {
         Ok(names)
     }
 
-    /// Removes all traces of a lab: processes, links, control groups, files. Returns whether there were any.
+    /// Removes all of a lab's processes, links, cgroups and files. Returns whether there were any.
     /// Works on labs that were half made or half removed.
     pub fn down(base: &Path, name: &str) -> Result<bool> {
         record::check_name(name)?;
@@ -381,7 +381,7 @@ impl Lab {
     }
 }
 
-/// The control groups of the lab in this directory. Their name distinguishes labs of one name in different
+/// The cgroups of the lab in this directory. Their name distinguishes labs with the same name in different
 /// directories.
 fn groups_of(directory: &Path) -> Groups {
     let bytes = directory.as_os_str().as_bytes();

@@ -75,8 +75,7 @@ impl Node<'_> {
         Ok(format!("/proc/{}/root", init.pid).into())
     }
 
-    /// Whether this node gets an answer from another one: whether a connection to that node's control port is
-    /// made, or refused, within `bound`.
+    /// Whether this node can reach another: a connection to its control port is accepted or refused within `bound`.
     pub fn reaches(&self, other: &str, bound: Duration) -> Result<bool> {
         let record = self.lab.record()?;
         let init = running(record.node(self.name)?)?;
@@ -139,7 +138,7 @@ impl Node<'_> {
     }
 }
 
-/// Whether this address answers from here, if only by a refusal.
+/// Whether this address is reachable from here, even if it refuses the connection.
 pub(super) fn reach(target: SocketAddr, bound: Duration) -> std::io::Result<bool> {
     match TcpStream::connect_timeout(&target, bound) {
         Ok(_) => Ok(true),
@@ -221,20 +220,19 @@ impl Caller {
     }
 }
 
-/// The most characters of a command line that messages quote.
+/// The maximum number of characters of a command line to quote in messages.
 const QUOTED_COMMAND_MAX: usize = 200;
 
-/// The number of lines of output that are quoted if a command did not end.
+/// The number of output lines to quote when a command times out.
 const QUOTED_OUTPUT_LINES: usize = 6;
 
-/// The most bytes of a command's output that are kept.
+/// The maximum number of bytes of a command's output to keep.
 const OUTPUT_MAX: u64 = 16 << 20;
 
-/// Time for output to arrive after its command has ended. A background process of the command may hold the
-/// pipe open for ever.
+/// How long to wait for output after a command has exited. A background child may hold the pipe open forever.
 const OUTPUT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Reads a pipe to its end on a thread of its own, a piece at a time.
+/// Reads a pipe to EOF in chunks, on a separate thread.
 fn drain(pipe: Option<impl Read + Send + 'static>) -> mpsc::Receiver<Vec<u8>> {
     let (pieces, receiver) = mpsc::channel();
     thread::spawn(move || {

@@ -59,12 +59,12 @@ pub(super) fn spawn(
     Err(anyhow!("{command} failed: {}", if why.is_empty() { "no output" } else { why.trim() }))
 }
 
-/// Gives one order to a node's first process, and returns its answer.
+/// Sends one control command to a node's init process, and returns its response.
 pub(super) fn order(init: Process, order: &str) -> Result<String> {
     order_within(init, order, OPERATION_TIMEOUT)
 }
 
-/// As [`order`], for orders that may take longer.
+/// Like [`order`], with a custom timeout.
 pub(super) fn order_within(init: Process, order: &str, bound: Duration) -> Result<String> {
     let path = format!("/proc/{}/root{}", init.pid, machine::ORDERS);
     let ask = || -> Result<String> {

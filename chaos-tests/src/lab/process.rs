@@ -22,21 +22,20 @@ pub struct Process {
 }
 
 impl Process {
-    /// The process that has this number now, or `None` if there is none.
+    /// The process that currently has this PID, or `None` if there is none.
     pub fn find(pid: i32) -> Option<Self> {
         Some(Self { pid, started: stat(pid)?.started })
     }
 
-    /// A descriptor of this very process, or `None` if it is gone.
+    /// A pidfd for this exact process, or `None` if it has exited.
     pub fn open(self) -> Option<OwnedFd> {
         let fd = pidfd_open(Pid::from_raw(self.pid)?, PidfdFlags::empty()).ok()?;
-        // The number may have been reused before the descriptor was taken, so the start is compared
-        // afterwards.
+        // The PID may have been reused before the pidfd was opened, so compare the start time afterward.
         let stat = stat(self.pid)?;
         (stat.started == self.started && !matches!(stat.state, 'Z' | 'X')).then_some(fd)
     }
 
-    /// Whether it runs. A process that has ended but was not yet waited for does not.
+    /// Whether it is running. A zombie is not.
     pub fn is_alive(self) -> bool {
         self.open().is_some()
     }
@@ -49,7 +48,7 @@ impl Process {
         }
     }
 
-    /// Waits for its end, for at most `bound`. Returns whether it ended.
+    /// Waits up to `bound` for it to exit. Returns whether it did.
     pub fn wait(self, bound: Duration) -> io::Result<bool> {
         match self.open() {
             None => Ok(true),
@@ -89,7 +88,7 @@ pub(super) fn all() -> impl Iterator<Item = Process> {
     entries.filter_map(|entry| Process::find(entry.file_name().to_str()?.parse().ok()?))
 }
 
-/// The process's parent, or the process that adopted it; as numbered here.
+/// The PID of the process's current parent, in this PID namespace.
 pub(super) fn parent(pid: i32) -> Option<i32> {
     Some(stat(pid)?.parent)
 }

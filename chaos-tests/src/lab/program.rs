@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 /// The name of the file in a node's directory.
 pub(super) const FILE: &str = "program";
 
-/// Copies a program to a new file, so that it counts as another build. Processes that run from an earlier copy keep that.
+/// Copies a binary to a new file, so that it is treated as another build. Running processes keep their old copy.
 pub(super) fn copy(program: &Path, to: &Path) -> Result<()> {
     let new = to.with_extension("new");
     fs::copy(program, &new).with_context(|| format!("cannot copy {}", program.display()))?;

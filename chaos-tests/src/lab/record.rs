@@ -22,10 +22,10 @@ use super::{
     vm::{Backend, debian::HostService},
 };
 
-/// Raised when a program can no longer read the records of older ones.
+/// The format version, incremented when a binary can no longer read older records.
 const FORMAT: u32 = 1;
 
-/// The most nodes of a lab: their addresses end in 11 to 210.
+/// The maximum number of nodes in a lab: their addresses end in 11 to 210.
 pub const NODES_MAX: u8 = 200;
 
 /// The state of a lab, apart from what the kernel can report.
@@ -40,7 +40,7 @@ pub(super) struct Record {
     pub daemon: Option<Vec<String>>,
     pub switch: Option<Process>,
     pub subnet: Option<Subnet>,
-    /// Whether another lab uses that subnet on this machine, so that there is no cable to this machine.
+    /// Whether the lab has no link to the host, because another lab uses its subnet there.
     #[serde(default)]
     pub detached: bool,
     /// Directed links that pass no packets.
@@ -72,7 +72,7 @@ pub(super) struct NodeRecord {
     /// The services that a Debian node enables on its first boot.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub services: BTreeSet<HostService>,
-    /// Its first process, from power on to power off.
+    /// Its init process, while it is powered on.
     pub init: Option<Process>,
     /// How often it was switched on.
     pub boots: u32,
@@ -81,7 +81,7 @@ pub(super) struct NodeRecord {
 /// The capacity for containers that a node reports to the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capacity {
-    /// Billionths of processors.
+    /// CPUs, in units of 10⁻⁹.
     pub nano_cpus: u64,
     /// Bytes of memory.
     pub memory: u64,
@@ -138,7 +138,7 @@ impl Subnet {
         self.address(10 + number)
     }
 
-    /// The name of this machine's end of the cable to the switch.
+    /// The name of the host's end of the veth pair to the switch.
     pub(super) fn host_link(self) -> String {
         format!("rswlab{}", self.0)
     }
@@ -200,7 +200,7 @@ impl Record {
         write().with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// Refuses if this machine has no cable into the lab's network.
+    /// Fails if the host has no link to the lab's network.
     pub fn attached(&self) -> Result<()> {
         if self.detached {
             bail!(
@@ -253,7 +253,7 @@ pub(super) fn lock(directory: &Path) -> Result<Flock<File>> {
         .with_context(|| format!("cannot lock {}", path.display()))
 }
 
-/// Refuses names that cannot be a directory, a control group and part of a host name.
+/// Rejects names that are not valid as a directory name, a cgroup name and part of a hostname.
 pub(super) fn check_name(name: &str) -> Result<()> {
     let fine = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     if name.is_empty() || name.len() > 40 || !name.bytes().all(fine) || name.starts_with('-') {

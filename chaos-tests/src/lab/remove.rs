@@ -13,8 +13,7 @@ use super::{
 };
 
 impl Lab {
-    /// Removes the whole lab. Processes that a crash kept out of the record are found by control group and by
-    /// command line.
+    /// Removes the whole lab. Processes that a crash kept out of the record are found by cgroup and command line.
     pub(super) fn remove(&self) -> Result<bool> {
         let lock = match self.lock() {
             Err(_) if !self.directory.exists() => return Ok(false),
@@ -42,8 +41,8 @@ impl Lab {
         let found = [machine::SWITCH, machine::INIT, machine::ENTER, vm::debian::network::PRIVATE]
             .map(|command| process::with_arguments(&[command.as_bytes(), directory]));
         for switch in &found[0] {
-            // A switch that has ended in the meantime has taken its cable along. In a user namespace both ends
-            // belong to the user, and go with their namespaces.
+            // If the switch has exited, its veth pair is already gone. In a user namespace, both ends belong to the
+            // user and are removed with their namespaces.
             if let Err(error) = wire::disconnect_host(*switch)
                 && switch.is_alive()
                 && !rootless::is_inside()

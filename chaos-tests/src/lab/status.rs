@@ -14,11 +14,10 @@ use super::{
     vm::{self, Backend},
 };
 
-/// The factor by which everything may take longer on emulated processors, several of which share this
-/// machine's.
+/// The timeout multiplier for emulated CPUs, several of which share the host's CPUs.
 const EMULATED: u32 = 8;
 
-/// `lab-containers`: lists the containers of a machine, whose processes are not visible from outside.
+/// `lab-containers`: lists the containers of a VM, whose processes are not visible from the host.
 pub(super) const CONTAINERS: &str = "lab-containers";
 
 /// See [`CONTAINERS`].
@@ -28,7 +27,7 @@ pub(super) fn print_containers() -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The first process of each task's container among these, by task id.
+/// The init process of each task's container among `processes`, by task ID.
 pub fn containers_among(processes: Vec<i32>) -> BTreeMap<String, i32> {
     let mut found = BTreeMap::new();
     for pid in processes {
@@ -55,7 +54,7 @@ pub struct Status {
     pub switch: bool,
     /// The network of its nodes, once chosen.
     pub network: Option<String>,
-    /// This machine's end of the cable to its switch, once there is one.
+    /// The host's end of the veth pair to its switch, once it exists.
     pub link: Option<String>,
     /// The kind of its nodes.
     pub backend: Backend,
@@ -156,21 +155,20 @@ impl Lab {
         }
     }
 
-    /// All processes of the lab's nodes, with those of containers, as this machine numbers them.
+    /// The host PIDs of all processes of the lab's nodes, including containers.
     pub fn processes(&self) -> Result<Vec<i32>> {
         let record = self.record()?;
         let inits = record.nodes.iter().filter_map(|node| node.init);
         Ok(inits.flat_map(freeze::members).map(|process| process.pid).collect())
     }
 
-    /// All processes of one node, as this machine numbers them; none if it is off.
+    /// The host PIDs of all processes of one node; none if it is off.
     pub fn processes_of(&self, name: &str) -> Result<Vec<i32>> {
         let init = self.record()?.node(name)?.init;
         Ok(init.into_iter().flat_map(freeze::members).map(|process| process.pid).collect())
     }
 
-    /// The first process of each task's container on its nodes, by task id and as the node's kernel numbers
-    /// it.
+    /// The init process of each task's container, by task ID. The PIDs are those of the node's kernel.
     pub fn containers(&self) -> Result<BTreeMap<String, i32>> {
         let record = self.record()?;
         if !record.backend.is_vm() {
@@ -186,8 +184,7 @@ impl Lab {
         Ok(found)
     }
 
-    /// The factor by which everything may take longer than usual, because the nodes' processors may be
-    /// emulated.
+    /// The timeout multiplier, which allows for emulated CPUs.
     pub fn pace(&self) -> Result<u32> {
         let is_slow = self.backend()?.is_vm() && vm::is_emulated(&self.directory);
         Ok(if is_slow { EMULATED } else { 1 })

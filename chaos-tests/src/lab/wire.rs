@@ -35,7 +35,7 @@ use super::{
     record::{Cut, Subnet},
 };
 
-/// The switch's own end of the cable to this machine.
+/// The switch's end of the veth pair to the host.
 const HOST_PORT: &str = "host";
 
 /// The name of a node's network device, inside the node.
@@ -63,8 +63,8 @@ pub(super) struct Port {
     pub number: u8,
 }
 
-/// Chooses the first subnet into which this machine has no route, or the given one, and claims it by making
-/// this machine's end of the cable to `switch`.
+/// Chooses the given subnet, or the first to which the host has no route, and claims it by creating the host's end
+/// of the veth pair to `switch`.
 pub(super) fn connect_host(switch: Process, fixed: Option<Subnet>) -> Result<Subnet> {
     let there = network_of(switch)?;
     let end = Instant::now() + LINK_REMOVAL_TIMEOUT;
@@ -86,7 +86,7 @@ pub(super) fn connect_host(switch: Process, fixed: Option<Subnet>) -> Result<Sub
     })
 }
 
-/// Makes a cable that leads nowhere, in place of the one to this machine.
+/// Creates an unconnected link in place of the one to the host.
 pub(super) fn without_host(switch: Process) -> Result<()> {
     const NOWHERE: &str = "nowhere";
     let there = network_of(switch)?;
@@ -120,7 +120,7 @@ async fn claim(links: &Links, there: &Netns, fixed: Option<Subnet>) -> Result<Op
     Ok(None)
 }
 
-/// Sets up the switch's side of the cable to this machine.
+/// Sets up the switch's end of the link to the host.
 pub(super) fn ready_switch(switch: Process, subnet: Subnet) -> Result<()> {
     on_links(&network_of(switch)?, async |links| {
         // Without an address, the switch could not resolve others.
@@ -131,8 +131,8 @@ pub(super) fn ready_switch(switch: Process, subnet: Subnet) -> Result<()> {
     })
 }
 
-/// Removes the cable between this machine and a switch, from the switch's side: there it cannot be confused
-/// with another lab's. Does nothing if it is gone.
+/// Removes the link between the host and a switch. This is done from the switch's side, where it cannot be confused
+/// with another lab's link. Does nothing if it is gone.
 pub(super) fn disconnect_host(switch: Process) -> Result<()> {
     on_links(&network_of(switch)?, async |links| Ok(links.delete(HOST_PORT).await?))
 }
@@ -152,7 +152,7 @@ pub(super) fn plug(switch: Process, node: Process, port: &Port, subnet: Subnet) 
     })
 }
 
-/// Sets up the switch's side of a cable to a machine with a kernel of its own.
+/// Sets up the switch's end of the link to a VM.
 pub(super) fn ready_plugged(switch: Process, port: &Port) -> Result<()> {
     on_links(&network_of(switch)?, async |links| ready_port(&links, &port.name).await)
 }
@@ -172,8 +172,8 @@ pub(super) fn has(switch: Process, device: &str) -> Result<bool> {
     on_links(&network_of(switch)?, async |links| Ok(links.find(device).await?.is_some()))
 }
 
-/// Makes the switch pass all packets between `ports`, except on links that are cut; packets of links with
-/// other faults go through the device for these.
+/// Makes the switch forward all packets between `ports`, except on cut links. Packets on degraded links are routed
+/// through the TUN device.
 pub(super) fn pass(switch: Process, ports: &[Port], passing: &Passing<'_>, subnet: Subnet) -> Result<()> {
     on_links(&network_of(switch)?, async |links| {
         if !passing.worse.is_empty() {

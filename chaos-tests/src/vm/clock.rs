@@ -3,12 +3,11 @@
 use anyhow::{Result, ensure};
 use nix::libc;
 
-/// Moves this machine's clock by so many seconds, and tells the kernel whether it is right now, as the programs do that
-/// ask a time server.
+/// Steps this machine's clock by `by_secs`, and tells the kernel whether it is synchronized, as an NTP client does.
 pub fn step(by_secs: i64, is_right: bool) -> Result<()> {
-    // SAFETY: the structure consists of numbers.
+    // SAFETY: the structure contains only integers.
     let mut clock: libc::timex = unsafe { std::mem::zeroed() };
-    // Without the estimates of its error, which are zero, the kernel would soon distrust the clock again.
+    // Unless the error estimates are reset to zero, the kernel would soon mark the clock unsynchronized again.
     clock.modes = libc::ADJ_SETOFFSET | libc::ADJ_STATUS | libc::ADJ_MAXERROR | libc::ADJ_ESTERROR;
     clock.time.tv_sec = by_secs;
     clock.status = if is_right { 0 } else { libc::STA_UNSYNC };

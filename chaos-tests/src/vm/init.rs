@@ -14,7 +14,7 @@ use super::disk::is_xfs;
 use super::image::{COMMAND, MODULES, ORDER};
 use super::qemu::{ENDED, UP};
 
-/// The new root: a process cannot leave a root on the initial ramdisk by `pivot_root`, as containers do.
+/// The new root. Containers need `pivot_root`, which does not work from the initramfs.
 const HOME: &str = "/mnt";
 /// The disk, if there is one: QEMU's, or that of user-mode Linux.
 const DEVICES: [&str; 2] = ["/dev/vda", "/dev/ubda"];
@@ -27,7 +27,7 @@ pub(super) fn main() -> ExitCode {
     });
     println!("{ENDED}{code}");
     nix::unistd::sync();
-    // Returns only on failure; the end of the first process ends the machine too.
+    // Returns only on failure; the VM also stops when its init process exits.
     let _ = reboot(RebootCommand::PowerOff);
     ExitCode::FAILURE
 }
@@ -136,7 +136,7 @@ fn run() -> Result<i32> {
         .spawn()
         .with_context(|| format!("cannot run {}", words[0]))?;
     let pid = i32::try_from(child.id())?;
-    // The first process has to wait for orphans as well.
+    // The init process must also reap orphans.
     loop {
         match wait().context("cannot wait for the command")? {
             WaitStatus::Exited(ended, code) if ended.as_raw() == pid => return Ok(code),

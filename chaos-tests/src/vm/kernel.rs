@@ -27,7 +27,7 @@ pub const NEEDED: [&str; 15] = [
     "nf_conntrack_netlink",
 ];
 
-/// A larger file is no module.
+/// The maximum size of a module file.
 const MODULE_BYTES_MAX: u64 = 64 << 20;
 
 /// A kernel.
@@ -128,7 +128,7 @@ impl Closure<'_> {
         anyhow::ensure!(size <= MODULE_BYTES_MAX, "{} is too large for a module", path.display());
         let bytes = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
         depends(&bytes).iter().try_for_each(|name| self.add(name))?;
-        // It asks for this algorithm when it is loaded, and the machine has no modprobe that would answer.
+        // It requests this algorithm when loaded, and the VM has no modprobe to provide it.
         if name == "libcrc32c" && self.index.contains_key("crc32c_generic") {
             self.add("crc32c_generic")?;
         }

@@ -34,7 +34,7 @@ pub const DISK: &str = "/var/lib";
 pub struct Machine {
     /// The kernel to boot.
     pub kernel: Kernel,
-    /// Its first process: a static program that calls [`dispatch`].
+    /// Its init process: a static binary that calls [`dispatch`].
     pub init: PathBuf,
     /// Static programs in its `/bin`: their paths here, and their names there.
     pub programs: Vec<(PathBuf, String)>,
@@ -50,18 +50,18 @@ pub struct Machine {
     pub command: Vec<String>,
     /// Its memory in MiB, half of which its files may take.
     pub memory_mib: u32,
-    /// Its processors.
+    /// The number of CPUs.
     pub cpus: u32,
 }
 
 /// The result of the command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ran {
-    /// Its exit code, 128 and the number if a signal ended it.
+    /// Its exit code, or 128 plus the signal number if it was killed by a signal.
     pub code: i32,
     /// The output of the machine's console, from its firmware on.
     pub console: String,
-    /// Whether the processor was KVM's, not emulated.
+    /// Whether the VM used KVM rather than CPU emulation.
     pub accelerated: bool,
 }
 
@@ -100,7 +100,7 @@ pub fn missing() -> Option<String> {
     qemu::missing().or(kernel)
 }
 
-/// If this is the first process of a [`Machine`], does its work and never returns.
+/// If this is the init process of a [`Machine`], runs it and never returns.
 pub fn dispatch() -> Option<ExitCode> {
     let first = std::process::id() == 1 && Path::new(image::COMMAND).exists();
     first.then(init::main)

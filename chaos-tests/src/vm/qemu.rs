@@ -17,8 +17,8 @@ use super::{Machine, Ran, uml};
 pub(super) const ENDED: &str = "rswarm-vm: the command ended with ";
 /// The line with which a machine reports that its first process runs.
 pub(crate) const UP: &str = "rswarm-vm: up";
-/// The time after which a machine on KVM is given up: inside some virtual machines, KVM cannot run everything
-/// that a processor can, and fails or hangs.
+/// How long to wait before giving up on KVM: under nested virtualization, it may not support everything that a CPU
+/// does, and then fails or hangs.
 pub(crate) const KVM_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const PROGRAM: &str = "qemu-system-x86_64";
 
@@ -90,9 +90,8 @@ pub(super) fn run(
     bail!("the machine could not be run")
 }
 
-/// The arguments for a processor of KVM's or an emulated one. Emulated processors take turns in one thread:
-/// with a thread for each, QEMU 7.2 sometimes left one of two asleep for ever while the other waited for it.
-/// That costs a tenth more time.
+/// The arguments for KVM or CPU emulation. Emulated CPUs share one thread, which is 10% slower: with a thread each,
+/// QEMU 7.2 sometimes left one of two CPUs asleep forever while the other waited for it.
 pub(crate) fn processor(accelerated: bool) -> [&'static str; 4] {
     if accelerated {
         ["-accel", "kvm", "-cpu", "host"]
@@ -101,8 +100,8 @@ pub(crate) fn processor(accelerated: bool) -> [&'static str; 4] {
     }
 }
 
-/// Parameters of the kernel. An emulated processor needs no guards against other machines on it. On a busy host, its
-/// timer is late, and the kernel would take that for a fault and stop.
+/// The kernel parameters. An emulated CPU needs no side-channel mitigations. On a busy host its timer fires late,
+/// which the kernel would treat as a fatal fault.
 pub(crate) fn parameters(accelerated: bool) -> &'static str {
     if accelerated { "" } else { "mitigations=off no_timer_check" }
 }
@@ -187,7 +186,7 @@ pub(crate) fn start(mut command: Command) -> Result<(Child, mpsc::Receiver<Strin
         .stderr(writer)
         .spawn()
         .with_context(|| format!("cannot run {}", command.get_program().display()))?;
-    // The command holds ends of the pipe, so that its end would never be seen.
+    // The `Command` holds write ends of the pipe, which would prevent EOF.
     drop(command);
     let (lines, heard) = mpsc::channel();
     std::thread::spawn(move || listen(BufReader::new(reader), &lines));
@@ -211,7 +210,7 @@ fn listen(mut console: impl BufRead, lines: &mpsc::Sender<String>) {
     }
 }
 
-/// An emulator that ends with its owner.
+/// An emulator that is killed on drop.
 struct Running(Child);
 
 impl Drop for Running {

@@ -13,12 +13,12 @@ use std::time::Duration;
 
 /// In seconds.
 const DAY: u64 = 86_400;
-/// The most orders for one host while the authority wants none: leaders may be lost before they can record that.
+/// The maximum number of orders for one host while rate-limited: leaders may fail before they record the limit.
 const EARLY_MAX: u32 = 3;
-/// The chance of trouble at each step of an order, in percent.
+/// The probability of a fault at each step of an order, in percent.
 const FAULT_PERCENT: u64 = 20;
 
-/// An authority. All times are true ones, in milliseconds.
+/// A simulated CA. All times are true simulation times, in milliseconds.
 #[derive(Default)]
 pub(super) struct Authority {
     rng: Rng,
@@ -28,11 +28,11 @@ pub(super) struct Authority {
     orders: BTreeMap<String, Order>,
     /// The orders whose records are in DNS.
     records: BTreeSet<String>,
-    /// The hosts whose orders have had trouble. Each has it once, so that no host waits for long after the storm.
+    /// The hosts whose orders have hit a fault. Each gets only one, so that no host waits long after faults stop.
     troubled: BTreeSet<String>,
-    /// No orders are taken before this time.
+    /// No orders are accepted before this time.
     closed_until: u64,
-    /// How many were placed for each host since then nevertheless.
+    /// The number of orders placed for each host despite the rate limit.
     early: BTreeMap<String, u32>,
     /// When orders were placed for each host.
     placed: BTreeMap<String, Vec<u64>>,
@@ -65,7 +65,7 @@ impl Authority {
         Self { rng, ..Self::default() }
     }
 
-    /// The time that a leader and the authority need for a question and its answer.
+    /// The round-trip time between a leader and the CA.
     pub(super) fn delay(&mut self) -> u64 {
         self.rng.between(20, 800)
     }
@@ -76,7 +76,7 @@ impl Authority {
         format!("key {}", self.number)
     }
 
-    /// Takes an order, and returns its URL. A `calm` authority makes no trouble.
+    /// Accepts an order and returns its URL. If `calm`, no faults are injected.
     pub(super) fn place(&mut self, host: &str, now: u64, calm: bool) -> Result<String, OrderError> {
         self.placed.entry(host.to_owned()).or_default().push(now);
         if now < self.closed_until {
@@ -104,7 +104,7 @@ impl Authority {
         is_exceeded.then(|| format!("{today} orders for {host} in a day, {early} while no orders were taken"))
     }
 
-    /// Whether the host of an order is proven already.
+    /// Whether the host of an order is already validated.
     pub(super) fn is_proven(&mut self, url: &str, calm: bool) -> Result<bool, OrderError> {
         let host = self.order(url)?.host.clone();
         if self.should_fail(&host, calm) {
@@ -117,7 +117,7 @@ impl Authority {
         }
     }
 
-    /// Looks for the answer at one of the gateways, each of which has it or not.
+    /// Validates the challenge at one of the gateways. `gateways` says whether each has the challenge response.
     pub(super) fn check(&mut self, url: &str, gateways: &[bool], calm: bool) -> Result<(), OrderError> {
         let host = self.order(url)?.host.clone();
         if self.should_fail(&host, calm) {
@@ -139,13 +139,13 @@ impl Authority {
         self.records.insert(url.to_owned());
     }
 
-    /// Looks for the record of an order, which is removed then. A former leader may have done that already.
+    /// Validates an order's DNS record and then removes it. A previous leader may already have done so.
     pub(super) fn check_record(&mut self, url: &str, calm: bool) -> Result<(), OrderError> {
         let found = self.records.remove(url);
         self.check(url, &[found], calm)
     }
 
-    /// Issues the certificate of an order; the same one again if it is asked twice.
+    /// Issues the certificate of an order. A repeated request returns the same certificate.
     pub(super) fn issue(&mut self, url: &str, now: u64) -> Result<Certificate, OrderError> {
         let host = self.order(url)?.host.clone();
         let days = self.rng.pick(&[6, 90]).unwrap_or(90);
@@ -153,7 +153,7 @@ impl Authority {
         Ok(self.order(url)?.certificate.get_or_insert(certificate).clone())
     }
 
-    /// A certificate from this second on.
+    /// A certificate that is valid for `days`, starting at the second `from`.
     pub(super) fn certify(&mut self, host: &str, from: u64, days: u64) -> Certificate {
         self.number += 1;
         Certificate { number: self.number, host: host.to_owned(), valid: from..from + days * DAY }
@@ -180,7 +180,7 @@ pub(super) fn is_secret(bytes: &[u8]) -> bool {
     bytes.starts_with(b"key ") || bytes.starts_with(b"certificate ")
 }
 
-/// The answer that an authority looks for.
+/// The challenge response that the CA expects.
 pub(super) fn answer(host: &str, url: &str, by_tls: bool) -> ChallengeAnswer {
     let (token, text) = (format!("{url}/{by_tls}"), format!("answer for {url}"));
     ChallengeAnswer { host: host.to_owned(), token, text, by_tls }

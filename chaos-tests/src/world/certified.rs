@@ -9,18 +9,18 @@ use rswarm_control::{PayloadId, State, Timestamp, certificates, level};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The cluster is at rest if no order is due for so long.
+/// The cluster has converged if no order is due within this time.
 const REST: Duration = Duration::from_secs(300);
 
 impl World {
-    /// For how long the cluster will order no certificates for some host, because orders have failed, in milliseconds.
+    /// How long the cluster will back off from ordering for some host after failed orders, in milliseconds.
     pub(super) fn pause_of_orders(&self) -> u64 {
         let now = Timestamp(self.now).max(self.log.truth.clock());
         let failures = self.log.truth.certificates().filter_map(|known| known.failure.as_ref());
         failures.map(|failure| failure.next_at().0.saturating_sub(now.0)).max().unwrap_or_default()
     }
 
-    /// The work on certificates that is left, or a host or a node that does not have what it needs, if there is one.
+    /// Describes any pending certificate work, or a host or node that lacks a certificate.
     pub(super) fn uncertified(&self) -> Option<String> {
         let state = &self.log.truth;
         if self.http.is_none() || state.level() < level::CERTIFICATES {
@@ -69,7 +69,7 @@ impl World {
     }
 }
 
-/// The hosts for which users have brought certificates of their own.
+/// The hosts for which users have supplied their own certificates.
 pub(super) fn brought(state: &State) -> BTreeSet<String> {
     let own = state
         .contents()

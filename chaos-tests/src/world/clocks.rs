@@ -8,17 +8,17 @@ use rswarm_control::{State, Timestamp, level, monotonic};
 use std::time::Duration;
 
 const HOUR: i64 = 3_600_000;
-/// Time after a machine's start in which the cluster's time follows its clock at once.
+/// How long after boot the cluster time follows a machine's clock steps immediately.
 const JUST_STARTED: u64 = 600_000;
 
-/// The memory of a machine about its clock.
+/// A machine's clock state.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Clock {
     /// When the machine was switched on.
     up_since: u64,
-    /// Whether a time server has answered since.
+    /// Whether NTP has synchronized it since then.
     is_right: bool,
-    /// The cluster's time that its daemon told last, in microseconds, and when that was.
+    /// The cluster time that its daemon last reported, in microseconds, and when.
     pub told: Option<(u64, u64)>,
 }
 
@@ -41,7 +41,7 @@ impl Reading {
     }
 }
 
-/// The chance of clocks, in a world where they are wrong by hours.
+/// The random generator for clock faults, in runs where clocks are off by hours.
 pub(super) fn chance(seed: u64, options: &Options) -> Option<Rng> {
     let is_here = match options.planted {
         None => options.operations && seed % 16 == 13,
@@ -51,7 +51,7 @@ pub(super) fn chance(seed: u64, options: &Options) -> Option<Rng> {
 }
 
 impl World {
-    /// Whether managers tell the cluster's time as the daemon does.
+    /// Whether managers derive the cluster time as the daemon does.
     fn is_steady(&self) -> bool {
         self.clocks.is_some() && self.options.planted != Some(Planted::TimeStops)
     }
@@ -73,12 +73,12 @@ impl World {
         Reading::Steady(Timestamp(time / 1_000))
     }
 
-    /// By how much a machine's clock moves the time that it tells.
+    /// The offset that a machine's clock adds to the time it reports.
     pub(super) fn offset(&self, m: M) -> i64 {
         if self.is_steady() { 0 } else { self.machines[m].clock_offset }
     }
 
-    /// A time in which delays are over: the cluster's time may run slower by an eighth.
+    /// Extends `time` to allow for the cluster time running up to an eighth slower.
     pub(super) fn with_slow_clocks(&self, time: u64) -> u64 {
         if self.clocks.is_some() { time + time / 7 } else { time }
     }
@@ -97,7 +97,7 @@ impl World {
         (machine.clock_offset, machine.clock.is_right) = (offset, false);
     }
 
-    /// Switches the clock of a machine on, which may be wrong until a time server answers.
+    /// Starts a machine's clock, which may be wrong until NTP corrects it.
     pub(super) fn start_clock(&mut self, m: M) {
         let (up_since, power) = (self.now, self.machines[m].outages);
         self.machines[m].clock = Clock { up_since, is_right: self.quiet, told: None };
@@ -108,7 +108,7 @@ impl World {
         self.after(answer, Event::TimeServer { m, power });
     }
 
-    /// A time server answers a machine that was not switched off since it was asked.
+    /// Corrects a machine's clock by NTP, unless it was powered off since the request.
     pub(super) fn correct_clock(&mut self, m: M, power: u64) {
         let machine = &mut self.machines[m];
         if machine.outages == power {
@@ -117,7 +117,7 @@ impl World {
         }
     }
 
-    /// Time servers answer all machines.
+    /// Corrects all clocks by NTP.
     pub(super) fn correct_clocks(&mut self) {
         if self.clocks.is_some() {
             (0..self.machines.len()).for_each(|m| self.correct_clock(m, self.machines[m].outages));

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl World {
-    /// Adds bytes, removes a content, or gives a service other files. `false` if the user did nothing.
+    /// Uploads a payload, removes a secret, config or credential, or changes a service's files. `false` if it did none.
     pub(super) fn change_contents(&mut self) -> bool {
         let mut rng = Rng::new(self.aside().next());
         match rng.below(100) {
@@ -48,7 +48,7 @@ impl World {
         true
     }
 
-    /// Gives the containers of a service some of the contents that exist.
+    /// Attaches some of the existing secrets and configs to a service.
     fn choose_files(&self, rng: &mut Rng, spec: &mut ServiceSpec) {
         let (mut secrets, mut configs) = (Vec::new(), Vec::new());
         for content in self.log.truth.contents().filter(|content| !content.is_certificate()) {
@@ -68,7 +68,7 @@ impl World {
         (profile.secrets, profile.configs) = (secrets, configs);
     }
 
-    /// Refers to bytes that were added: by a new content, or by one that exists.
+    /// References an uploaded payload from a new or existing secret, config or credential.
     pub(super) fn name_payload(&mut self, payload: PayloadId) {
         if let Some(imported) = self.import(payload) {
             return self.request(imported, None);
@@ -93,7 +93,7 @@ impl World {
         self.request(request, None);
     }
 
-    /// Refers to bytes that no content has. Otherwise they would be dropped while the cluster should be at rest.
+    /// References all orphaned payloads, which would otherwise be garbage-collected while the cluster should be idle.
     pub(super) fn name_left_payloads(&mut self) {
         let contents = self.log.truth.contents();
         let mut named: BTreeSet<PayloadId> =
@@ -107,7 +107,7 @@ impl World {
         }
     }
 
-    /// The contents of a set: a config with some of the bytes that exist.
+    /// The contents of an apply set: a config with one of the existing payloads.
     pub(super) fn declared_contents(&self, owner: &str) -> Vec<ContentSpec> {
         let mut rng = Rng::new(self.aside().next());
         let known = self.log.truth.payloads().filter(|payload| !acme::is_secret(&payload.bytes.0));
@@ -119,14 +119,14 @@ impl World {
             .collect()
     }
 
-    /// Keeps the bytes that a machine is sent.
+    /// Stores the payloads that a machine receives.
     pub(super) fn take_payloads<'a>(&mut self, m: M, sent: impl IntoIterator<Item = &'a PayloadId>) {
         if self.options.planted != Some(Planted::LosesBytes) {
             self.machines[m].payloads.extend(sent);
         }
     }
 
-    /// Checks that a machine has the bytes for a container.
+    /// Checks that a machine has the payloads for a container.
     pub(super) fn needs_bytes(&mut self, m: M, task: TaskId, files: &[PayloadId]) {
         let held = &self.machines[m].payloads;
         if let Some(missing) = files.iter().find(|file| !held.contains(*file)) {
@@ -145,8 +145,8 @@ impl World {
         }
     }
 
-    /// A container with other files than its task names, or a node with other bytes than its tasks need, if there is
-    /// one. Tasks of `hopeless` services come and go for ever.
+    /// Describes any container whose files differ from its task's, or node whose payloads differ from what its tasks
+    /// need. Tasks of `hopeless` services restart forever.
     pub(super) fn misplaced_bytes(&self, hopeless: &BTreeSet<ServiceId>) -> Option<String> {
         let state = &self.log.truth;
         for (m, machine) in self.machines.iter().enumerate() {
@@ -175,7 +175,7 @@ fn described(kind: ContentKind, name: String, payload: PayloadId) -> ContentSpec
     ContentSpec { kind, name, labels: Labels::new(), template: false, payload }
 }
 
-/// A content as a file, which the request finds by its name.
+/// A secret or config mounted as a file, referenced by name.
 pub(super) fn file(name: &str, on_change: OnChange) -> ContentFile {
     ContentFile { name: name.to_owned(), mode: ContentFile::MODE, on_change, ..ContentFile::default() }
 }

@@ -1,8 +1,7 @@
-//! Certificates: which one each machine shows, which roots it trusts, and which connections that allows.
+//! Certificates: which one each machine presents, which roots it trusts, and which connections that allows.
 //!
-//! Here a root is only a name, and a signature the name of the root that made it. Both ends of a connection
-//! check each other when it is made, and never again: an open connection goes on, whatever happens to the
-//! certificates afterwards.
+//! A root is modeled as a name, and a signature as the name of the signing root. Peers verify each other only
+//! during the handshake: an established connection stays open whatever happens to the certificates afterward.
 
 use super::machine::{Power, Up};
 use super::{Event, M, Planted, World};
@@ -13,23 +12,23 @@ use rswarm_control::{NodeId, Timestamp};
 use std::ops::Range;
 use std::time::Duration;
 
-/// A connection between managers on which nothing arrives for so long is made again.
+/// A connection between managers is reestablished after being idle for this long.
 const IDLE_TIMEOUT: u64 = 3_000;
-/// The pause before a node asks again for a certificate that it did not get.
+/// The delay before a node retries a failed certificate request.
 const RETRY_DELAY: u64 = 1_000;
-/// The least time between two certificates of a node, if the leader's clock is ahead.
+/// The minimum interval between a node's certificates, in case the leader's clock is ahead.
 const RENEWAL_INTERVAL_MIN: u64 = 30_000;
-/// How far certificates are back-dated, in seconds, against clocks that disagree.
+/// How far certificates are backdated to tolerate clock skew, in seconds.
 const BACKDATE: u64 = 3_600;
 
 /// The certificate of a machine, and the roots that it trusts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Credentials {
-    /// Counts the certificates of this world.
+    /// The certificate's serial number, unique within a run.
     pub serial: u64,
     /// The root that has signed the certificate.
     issuer: String,
-    /// Another root, which has signed that one.
+    /// The root that cross-signed the issuer, if any.
     voucher: Option<String>,
     /// In seconds since the epoch.
     valid: Range<u64>,
@@ -56,7 +55,7 @@ pub(super) enum Line {
     Renewal,
 }
 
-/// An open connection of the log.
+/// An open Raft connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Wire {
     /// The boot numbers of the daemons at its two ends when it was made.
@@ -131,7 +130,7 @@ impl World {
         self.certificates
     }
 
-    /// Gives a machine that joins, or founds the cluster, its first certificate.
+    /// Issues the first certificate of a machine that joins or bootstraps the cluster.
     pub(super) fn equip(&mut self, m: M, issuer: M) {
         let (serial, now) = (self.next_serial(), self.wall(issuer));
         let Some(cluster) = self.log.truth.cluster() else { return };
@@ -256,8 +255,8 @@ impl World {
         let machine = &self.machines[m];
         let Some(own) = machine.credentials.as_ref() else { return };
         let due = root_ca::renewal_due(&own.valid, own.serial % 1000, Timestamp(self.wall(m)));
-        // A later renewal needs no event: by then the world has ended, or has stood still and its daemons
-        // restart.
+        // A later renewal needs no event: by then the run has ended, or the whole cluster was powered off and its
+        // daemons restart.
         if due < Duration::from_secs(3600) {
             let (boot, delay) =
                 (machine.boot, u64::try_from(due.as_millis()).unwrap_or(soonest).max(soonest));

@@ -18,11 +18,11 @@ const START: u64 = 1_000;
 /// The fault of a drill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Drill {
-    /// A machine that does not lead loses power.
+    /// A machine other than the leader loses power.
     NodeLoss,
     /// The leader's machine loses power.
     LeaderLoss,
-    /// A machine that does not lead is cut off, and goes on.
+    /// A machine other than the leader is partitioned off and keeps running.
     NodeCutOff,
 }
 

@@ -23,19 +23,19 @@ const OTHERS: [&str; 3] = ["old.test", "other.test", OWN];
 const OWN: &str = "own.test";
 /// The bytes of the token for the provider's API, and the secret's name.
 const TOKEN: (&str, &str) = ("token for records", "dns");
-/// The age of an imported certificate, and its whole life, in days.
+/// The age and the total lifetime of an imported certificate, in days.
 const IMPORTED: (u64, u64) = (10, 90);
 
-/// The authority, and the chance of the user's changes.
+/// The CA, and the random generator for the user's changes.
 pub(super) struct Http {
     rng: Rng,
     pub authority: Authority,
-    /// Whether the cluster can prove domains by records in DNS.
+    /// Whether the cluster can use the DNS-01 challenge.
     has_records: bool,
 }
 
 impl Http {
-    /// The authority of a world, if it has one.
+    /// The HTTP state of a run, if the run includes HTTP changes.
     pub(super) fn of(seed: u64, options: &Options) -> Option<Self> {
         let is_here = match options.planted {
             None => options.operations && matches!(seed % 16, 5 | 13),
@@ -74,7 +74,7 @@ impl World {
         self.request(Request::UpdateSettings { version: None, settings }, None);
     }
 
-    /// Names the authority if the cluster has none and can have one. `false` if there is nothing to do.
+    /// Configures the ACME server if the cluster supports one and has none. `false` if there is nothing to do.
     fn name_authority(&mut self) -> bool {
         let has_one = self.log.truth.cluster().is_none_or(|cluster| cluster.settings.acme.is_some());
         if has_one || self.log.truth.level() < level::CERTIFICATES {
@@ -104,8 +104,8 @@ impl World {
         true
     }
 
-    /// Adds the token for records in DNS if there should be one. [`Self::import`] makes it a secret. `false` if there is
-    /// nothing to do.
+    /// Uploads the DNS provider token if one is needed. [`Self::import`] makes it a secret. `false` if there is nothing
+    /// to do.
     fn bring_token(&mut self) -> bool {
         let (state, (bytes, name)) = (&self.log.truth, TOKEN);
         let is_wanted = self.http.as_ref().is_some_and(|http| http.has_records)
@@ -127,7 +127,7 @@ impl World {
         self.request(Request::AddPayload(Opaque(certificate.as_bytes().into())), None);
     }
 
-    /// The request that follows when the bytes of an imported certificate or of the token were added; `None` for others.
+    /// The follow-up request after uploading an imported certificate or the token; `None` for other payloads.
     pub(super) fn import(&self, payload: PayloadId) -> Option<Request> {
         let (bytes, (token, name)) = (&self.log.truth.payload(payload)?.bytes.0, TOKEN);
         if **bytes == *token.as_bytes() {
@@ -164,7 +164,7 @@ impl World {
         self.request(Request::UpdateService { service, version: None, spec, networks: Vec::new() }, None);
     }
 
-    /// Sees to it, after the storm, that the cluster has an authority, and a gateway that this can reach.
+    /// After faults stop, ensures that the cluster has an ACME server, and a gateway that the server can reach.
     pub(super) fn want_certificates(&mut self) {
         if self.http.is_none() || !self.requests.is_empty() || self.name_authority() {
             return;

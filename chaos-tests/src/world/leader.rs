@@ -19,16 +19,16 @@ use std::time::Duration;
 
 /// How long reports are collected.
 const BATCH_WINDOW: u64 = 20;
-/// The leader looks at the state at least this often.
+/// The maximum interval between the leader's reconcile passes.
 const SLEEP_MAX: u64 = 5_000;
-/// Longer than any world lasts.
+/// Longer than any run lasts.
 const FOREVER: u64 = 1 << 40;
 /// A leader that woke this much later than planned, or whose clock jumped as much, has received nothing
 /// meanwhile.
 const ABSENT: u64 = 500;
-/// A leader without a quorum for so long closes its nodes' sessions.
+/// A leader that has had no quorum for this long closes its nodes' sessions.
 const QUORUM_LOSS_TIMEOUT: u64 = 1_500;
-/// If a quorum follows again, the nodes have this long to come back.
+/// Once quorum is restored, the nodes have this long to reconnect.
 const RECONNECT_GRACE: u64 = 3_000;
 
 /// The state of a leader, which is lost with the leadership.
@@ -48,15 +48,15 @@ pub(super) struct Leadership {
     pushing: bool,
     turn: u64,
     due: u64,
-    /// When a quorum was last seen to follow.
+    /// When a quorum last confirmed the leadership.
     quorum_at: u64,
     /// Whether the sessions were closed for lack of a quorum.
     sent_away: bool,
     /// The work on certificates, by host.
     pub orders: BTreeMap<String, Step>,
-    /// The difference of the wall clock from the true time when last looked at.
+    /// The wall clock's offset from the true time at the last check.
     offset: i64,
-    /// The time of the last turn, and the cluster's time then.
+    /// The time of the last reconcile pass, and the cluster time at that point.
     looked: Option<(u64, Timestamp)>,
 }
 
@@ -80,7 +80,7 @@ pub(super) struct Served {
     listed: Option<(Vec<M>, Option<M>, Roots)>,
     /// The node's last report on its certificate: the digests of the roots it trusts, and of its issuer.
     papers: Option<(Vec<String>, String)>,
-    /// An assignment sent earlier, for a world with planted mistakes.
+    /// An earlier assignment, for runs with an injected bug.
     old: Option<Assignment>,
 }
 
@@ -89,8 +89,8 @@ impl Leadership {
         Self { term, seat_at, due: u64::MAX, ..Self::default() }
     }
 
-    /// Notes that the cluster's time has jumped since the last turn, as the daemon does: no node was silent for the time that was
-    /// skipped, and none was heard in the future.
+    /// Compensates for a jump in the cluster time since the last reconcile pass, as the daemon does, so that no node
+    /// appears unresponsive for the skipped time and no heartbeat lies in the future.
     fn follow_clock(&mut self, now: u64, at: Timestamp, clock: Timestamp) {
         let (then, told) = self.looked.replace((now, at)).unwrap_or((now, at));
         let expected = told.after(Duration::from_millis(now - then));
@@ -133,7 +133,7 @@ impl World {
         self.look_again(m);
     }
 
-    /// Ends the leadership: waiting callers get no answer, or their streams are closed.
+    /// Ends the leadership: waiting callers get no response, or their streams are closed.
     pub(super) fn step_down(&mut self, m: M) {
         let Some(leadership) = self.machines[m].leadership.take() else { return };
         for ticket in leadership.tickets.into_values() {
@@ -148,7 +148,7 @@ impl World {
         }
     }
 
-    /// Schedules the leader's next turn, because its state has changed or a node is heard again.
+    /// Schedules the leader's next reconcile pass, because its state has changed or a node is responsive again.
     pub(super) fn look_again(&mut self, m: M) {
         let (think, push) = (self.rng.below(3), self.rng.between(1, 15));
         let now = self.now;
@@ -229,7 +229,7 @@ impl World {
         self.propose(m, proposal, Ticket::Think);
     }
 
-    /// Makes the planted mistake, if it is one of the leader's.
+    /// Applies the injected bug, if it affects the leader.
     fn blunder(&mut self, state: &State, mut proposal: Proposal) -> Proposal {
         match self.options.planted {
             Some(Planted::DeafToSilence) => proposal
@@ -362,7 +362,7 @@ impl World {
         self.look_again(m);
     }
 
-    /// Whether a quorum has followed this leader recently.
+    /// Whether a quorum has recently confirmed this leader.
     fn is_followed(&mut self, m: M, term: u64) -> bool {
         let (now, certain) = (self.now, self.leads_for_certain(m, term));
         let Some(leadership) = self.machines[m].leadership.as_mut() else { return false };
@@ -467,7 +467,7 @@ impl World {
             }
             return;
         }
-        // If the answer is lost, the leader proposes the reports again.
+        // If the response is lost, the leader proposes the reports again.
         if twice && let Some(leadership) = self.leadership(m, term) {
             leadership.reports = reports;
         }

@@ -12,11 +12,11 @@ use rswarm_control::{
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// How often leases are looked at.
+/// How often leases are checked.
 const WATCH: u64 = 50;
-/// How long a leader that is not heard is believed to lead: the longest election timeout.
+/// How long followers trust a leader that they do not hear from: the maximum election timeout.
 const LEASE: u64 = 400;
-/// States that are kept to compare replicas with.
+/// The number of recent states kept for comparing replicas.
 const RECENT: usize = 64;
 
 #[derive(Default)]
@@ -63,12 +63,12 @@ pub(super) struct Replica {
     pub applied: usize,
     /// Entries on its disk.
     pub held: usize,
-    /// The machine that it takes for the leader.
+    /// The machine that it believes to be the leader.
     pub leader: Option<M>,
 }
 
 impl World {
-    /// The first manager has a log of its own.
+    /// Bootstraps the log on the first manager.
     pub(super) fn found_log(&mut self, m: M, proposal: Proposal) {
         self.log.voters.insert(RaftId::FIRST, m);
         self.machines[m].replica =
@@ -87,7 +87,7 @@ impl World {
         self.log.leader == Some(m) && self.log.term == term && self.group(m).len() >= self.quorum()
     }
 
-    /// The voters that a voter can ask or tell something and hears the answer of, itself included.
+    /// The voters that a voter can reach in both directions, including itself.
     fn group(&self, m: M) -> Vec<M> {
         let hears =
             |other: &M| self.acts(*other) && self.reach_each_other(m, *other) && self.has_wire(m, *other);
@@ -123,7 +123,7 @@ impl World {
         self.machines[m].leadership.as_ref().is_some_and(|leadership| leadership.term == self.log.term)
     }
 
-    /// Leaders of an earlier term learn it from the first manager that knows of the later one.
+    /// Makes stale leaders step down as soon as they reach a manager that knows of a later term.
     fn depose(&mut self) {
         let old: Vec<M> = (0..self.machines.len())
             .filter(|m| {
@@ -161,7 +161,7 @@ impl World {
         }
     }
 
-    /// A new leader: `wished` if it can be, else one of those who can.
+    /// Elects a new leader: `wished` if it is eligible, otherwise any eligible voter.
     pub(super) fn elect(&mut self, wished: Option<M>) {
         let key = |m: &M| {
             let held = self.machines[*m].replica.as_ref().map_or(0, |replica| replica.held);
@@ -181,7 +181,7 @@ impl World {
         };
         self.log.term += 1;
         let term = self.log.term;
-        // What the winner has on its disk it carries on; the rest was never committed, and is lost.
+        // The winner keeps the entries on its disk; the rest were never committed and are lost.
         let carried = key_tail(&self.log.tail, winner);
         let lost = self.log.tail.len() - carried;
         self.log.tail.truncate(carried);
@@ -199,7 +199,7 @@ impl World {
         self.after(2, Event::Round { m: winner, term });
     }
 
-    /// Proposes; what becomes of it is told to the ticket's holder, if it still leads then.
+    /// Proposes an entry. The ticket's holder learns the outcome if this manager is still the leader by then.
     pub(super) fn propose(&mut self, m: M, proposal: Proposal, ticket: Ticket) {
         let replica = self.machines[m].replica.as_ref();
         if let Some(level) = replica.and_then(|replica| replica.state.beyond(&proposal.changes)) {
@@ -212,7 +212,7 @@ impl World {
         let term = leadership.term;
         leadership.tickets.insert(number, ticket);
         if term != current {
-            // It thinks it leads, and waits for a quorum that has gone on without it.
+            // A deposed leader that has not noticed waits for a quorum that never responds.
             return;
         }
         let idle = self.log.tail.is_empty();
@@ -300,7 +300,7 @@ impl World {
         self.log.recent.push_back(self.log.truth.clone());
     }
 
-    /// Keeps the books, and checks what must hold after each entry.
+    /// Updates the bookkeeping, and checks the invariants that must hold after each entry.
     fn account(
         &mut self,
         before: &State,
@@ -370,7 +370,7 @@ impl World {
         }
     }
 
-    /// Lets a manager's copy follow.
+    /// Applies entries to a manager's replica, up to `upto`.
     pub(super) fn apply(&mut self, m: M, upto: usize) {
         let planted = self.options.planted == Some(Planted::SkipsEntry);
         let machine = &mut self.machines[m];
@@ -411,7 +411,7 @@ impl World {
         }
     }
 
-    /// The group follows the managers' roles, one seat at a time.
+    /// Reconciles Raft membership with the managers' roles, one member at a time.
     fn follow_roles(&mut self, leader: M) {
         let leadership = self.machines[leader].leadership.as_ref();
         if self.now < self.log.membership_at || !leadership.is_some_and(|leadership| leadership.seated) {
@@ -443,7 +443,7 @@ impl World {
         let is_reached =
             |m: &M| self.acts(*m) && self.reach_each_other(leader, *m) && self.has_wire(leader, *m);
         let Some(m) = machine.filter(is_reached) else { return false };
-        // A manager that was demoted a moment ago still has its old seat.
+        // A manager that was just demoted still has its old member ID.
         let Some(replica) =
             self.machines[leader].replica.as_ref().filter(|_| self.machines[m].replica.is_none())
         else {
@@ -460,7 +460,7 @@ impl World {
         true
     }
 
-    /// Removes a voter, if the others can go on without it.
+    /// Removes a voter, if the others can continue without it.
     fn take_seat(&mut self, leader: M, seat: RaftId) -> bool {
         let Some(m) = self.log.voters.get(&seat).copied() else { return false };
         let left = self.log.voters.len() - 1;

@@ -1,5 +1,5 @@
-//! A machine: its daemon with the node's half of the work, its containers, which outlive the daemon, and the
-//! streams to the leader.
+//! A simulated machine: its daemon with the node agent, its containers, which outlive the daemon, and its streams
+//! to the leader.
 
 use super::clocks::Clock;
 use super::credentials::{Credentials, Line, Roots};
@@ -19,9 +19,9 @@ use std::time::Duration;
 
 /// The interval of a node's heartbeats.
 const HEARTBEAT: u64 = 250;
-/// After this long without an answer from the leader, a node looks for it again.
+/// After this long without a response from the leader, a node searches for it again.
 const LEADER_TIMEOUT: u64 = 1_500;
-/// The exit code of a container that its shim has killed because its lease was over.
+/// The exit code of a container that its shim killed because its lease expired.
 const LEASE_OVER: i32 = 1_000;
 /// Time for a session to open.
 const SESSION_OPEN_TIMEOUT: u64 = 3_000;
@@ -29,7 +29,7 @@ const SESSION_OPEN_TIMEOUT: u64 = 3_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Power {
     On,
-    /// Only the daemon is down; containers go on.
+    /// Only the daemon is down; containers keep running.
     DaemonDown,
     Off,
 }
@@ -38,7 +38,7 @@ pub(super) struct Machine {
     pub name: String,
     pub addr: String,
     pub description: Description,
-    /// The node that it is in the cluster, once it has joined.
+    /// Its node ID, once it has joined.
     pub node: Option<NodeId>,
     pub power: Power,
     /// Counts the daemon's starts.
@@ -54,10 +54,10 @@ pub(super) struct Machine {
     pub leaving: bool,
     /// Stored on disk, and used by all parts of its daemon.
     pub credentials: Option<Credentials>,
-    /// The credentials with which its log dials other managers, in a world with that planted mistake.
+    /// The stale credentials that it uses to dial other managers, in runs with that injected bug.
     pub frozen_dialer: Option<Credentials>,
     pub containers: BTreeMap<TaskId, Container>,
-    /// The bytes that the leader has sent for its tasks. They are in memory, and outlive the daemon.
+    /// The payloads that the leader has sent for its tasks. They are in memory, and outlive the daemon.
     pub payloads: BTreeSet<PayloadId>,
     pub replica: Option<Replica>,
     pub leadership: Option<Leadership>,
@@ -116,7 +116,7 @@ impl Container {
     }
 }
 
-/// The behaviour of a container.
+/// The behavior of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Image {
     Steady,
@@ -179,7 +179,7 @@ pub(super) enum Done {
     Remove,
 }
 
-/// The daemon's memory.
+/// The daemon's state.
 pub(super) struct Agent {
     pub worker: Worker,
     pub assignment: Assignment,
@@ -460,7 +460,7 @@ impl World {
         self.after(HEARTBEAT, Event::Beat { m, boot });
     }
 
-    /// The time by the machine's own clock since it was built, which is a little fast or slow.
+    /// The machine's monotonic time since its creation, including clock drift.
     fn uptime(&self, m: M) -> u64 {
         self.now.saturating_add_signed(self.now as i64 * self.machines[m].drift_permille / 1_000)
     }

@@ -39,14 +39,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
-/// The start of the world, in milliseconds since the epoch.
+/// The start of the simulation, in milliseconds since the epoch.
 const BEGIN: u64 = 1_000_000_000;
 /// The number of lines of the trace that a verdict quotes.
 const QUOTED: usize = 60;
-/// The most deeds that are kept.
+/// The maximum number of recorded actions.
 const ACTIONS_MAX: usize = 10_000;
-/// Time for the cluster to converge after the storm. A crash loop may have brought a slot to a restart delay
-/// of five minutes.
+/// The timeout for convergence after faults stop. A crash loop may have raised a slot's restart delay to five
+/// minutes.
 const CONVERGE: u64 = 420_000;
 /// A converged cluster must write nothing for this long.
 const IDLE: u64 = 60_000;
@@ -54,15 +54,15 @@ const IDLE: u64 = 60_000;
 /// The settings of a run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// How long the storm lasts, in simulated time.
+    /// How long faults are injected, in simulated time.
     pub storm: Duration,
-    /// Whether faults happen; the user is busy in any case.
+    /// Whether faults are injected. The user makes requests either way.
     pub faults: bool,
     /// Whether there are operations meanwhile: rotations of the root, upgrades of daemons, drained nodes.
     pub operations: bool,
-    /// A mistake that is planted on purpose, to see whether it is caught.
+    /// A deliberately injected bug, to test whether the invariants catch it.
     pub planted: Option<Planted>,
-    /// The faults, wishes and operations that are left out.
+    /// The faults, user requests and operations to skip.
     pub left_out: LeftOut,
 }
 
@@ -78,12 +78,12 @@ impl Default for Options {
     }
 }
 
-/// The mistakes that can be planted.
+/// The bugs that can be injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
     /// A node is sent an old assignment once more.
     StaleAssignment,
-    /// The leader does not mark a silent node as down.
+    /// The leader does not mark an unresponsive node as down.
     DeafToSilence,
     /// The leader creates one task more than it planned.
     DoubleCreate,
@@ -97,34 +97,34 @@ pub enum Planted {
     SkipsEntry,
     /// The leader drops the part of its plan that stops tasks.
     NeverStops,
-    /// A leader after the first one sleeps past its planned turn.
+    /// Every leader after the first misses its scheduled reconcile pass.
     LostWakeUp,
     /// The leader keeps a second task in a slot in which one runs.
     KeepsSurplus,
     /// A node reports a task as running before its health check has succeeded.
     RunsTooSoon,
-    /// The leader lets an update go on with one failure more than it allows.
+    /// The leader continues an update after one more failure than allowed.
     OneFailureMore,
     /// The leader runs slots of jobs again that have completed.
     RunsAgain,
     /// Neither daemons nor shims stop fenced tasks.
     IgnoresLease,
-    /// The founding manager's log dials others with its first certificate and roots.
+    /// The bootstrap manager keeps dialing its Raft peers with its first certificate and roots.
     FrozenDialer,
     /// An expired certificate allows no connection, not even to renew it.
     ExpiredIsShutOut,
-    /// Nodes lose the bytes of secrets, configs and credentials that they are sent.
+    /// Nodes lose the secret, config and credential payloads that they receive.
     LosesBytes,
-    /// A leader places another order for a certificate instead of going on with the one in the state.
+    /// A leader places a new certificate order instead of resuming the recorded one.
     OrdersAnew,
-    /// The leader orders certificates again while the authority wants no orders.
+    /// The leader orders certificates while the CA is rate-limiting it.
     IgnoresPauses,
     /// After a clock that was ahead, the cluster's time stands still until the others have caught up.
     TimeStops,
 }
 
 impl Planted {
-    /// All mistakes.
+    /// All injectable bugs.
     pub const ALL: [Self; 20] = [
         Self::StaleAssignment,
         Self::DeafToSilence,
@@ -162,15 +162,15 @@ pub struct Outcome {
     pub entries: u64,
     /// The simulated time.
     pub simulated: Duration,
-    /// The number of faults and of the user's wishes that were due, with those left out.
+    /// The number of faults and of user requests that were scheduled, including skipped ones.
     pub faults: u32,
     /// See [`Outcome::faults`].
     pub wishes: u32,
-    /// The number of operations that were due, with those left out.
+    /// The number of operations that were scheduled, including skipped ones.
     pub operations: u32,
-    /// The number of operations that reported their end.
+    /// The number of operations that reported completion.
     pub operations_done: u32,
-    /// The effects of faults, wishes and operations, a line each, in order.
+    /// The effects of faults, user requests and operations, one line each, in order.
     pub deeds: Vec<String>,
     /// The verdict.
     pub verdict: Verdict,
@@ -199,7 +199,7 @@ impl Outcome {
     }
 }
 
-/// The text for people: the broken invariant, the events before, and how to repeat the run.
+/// The human-readable form: the violated invariant, the preceding events, and how to reproduce the run.
 impl std::fmt::Display for Outcome {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Verdict::Broken { invariant, detail, trace } = &self.verdict else {
@@ -214,7 +214,7 @@ impl std::fmt::Display for Outcome {
     }
 }
 
-/// Runs a world: a cluster is founded, lives through a storm, is healed, and must come to rest.
+/// Runs one simulation: bootstraps a cluster, injects faults, repairs them, and checks that the cluster converges.
 pub fn run(seed: u64, options: &Options) -> Outcome {
     let mut world = World::new(seed, options.clone());
     let lived = std::panic::catch_unwind(AssertUnwindSafe(|| world.live()));
@@ -237,7 +237,7 @@ enum Event {
     Round { m: M, term: u64 },
     /// A follower receives entries.
     Deliver { m: M, boot: u64, upto: usize },
-    /// The leader looks at the state and plans.
+    /// The leader runs a reconcile pass.
     Think { m: M, term: u64, turn: u64 },
     /// The leader sends its nodes their changes.
     Push { m: M, term: u64 },
@@ -245,7 +245,7 @@ enum Event {
     Pump { m: M, term: u64 },
     /// A node looks for the leader.
     Look { m: M, boot: u64, tries: u64 },
-    /// A node sends a heartbeat, and checks whether the leader still answers.
+    /// A node sends a heartbeat, and checks whether the leader still responds.
     Beat { m: M, boot: u64 },
     /// A stream may have a message to deliver.
     Flush { stream: u64, up: bool },
@@ -255,9 +255,9 @@ enum Event {
     Notice { m: M, boot: u64, task: TaskId, seen: Observation },
     /// A daemon probes a container.
     Probe { m: M, boot: u64, task: TaskId },
-    /// A container ends.
+    /// A container exits.
     Exit { m: M, power: u64, task: TaskId, code: i32 },
-    /// The lease of a container may be over.
+    /// A container's lease may have expired.
     Lease { m: M, power: u64, task: TaskId },
     /// A daemon starts.
     Boot { m: M, power: bool },
@@ -277,15 +277,15 @@ enum Event {
     Renew { m: M, boot: u64 },
     /// An operation happens.
     Operate,
-    /// The user changes something about HTTP.
+    /// The user changes an HTTP setting.
     Http,
-    /// Leaders look at the certificates that are due.
+    /// Leaders check for certificates that are due.
     Certificates,
-    /// A leader goes on with the order of a host's certificate.
+    /// A leader continues the order for a host's certificate.
     Order { m: M, term: u64, host: String },
-    /// Somebody sets a clock.
+    /// A clock is stepped.
     Clock,
-    /// A time server answers a machine that was switched on.
+    /// NTP corrects the clock of a machine that has booted.
     TimeServer { m: M, power: u64 },
 }
 
@@ -315,7 +315,7 @@ pub(crate) struct World {
     certificates: u64,
     operator: operations::Operator,
     http: Option<http::Http>,
-    /// The chance of clocks that are wrong by hours.
+    /// The random generator for clock errors of hours.
     clocks: Option<Rng>,
     /// For how long all machines were off, in milliseconds.
     dark: u64,
@@ -467,7 +467,7 @@ impl World {
     }
 
     fn handle(&mut self, event: Event) {
-        // A paused machine handles its events when it goes on.
+        // A paused machine handles its events when it resumes.
         let held = match &event {
             Event::Round { m, .. }
             | Event::Deliver { m, .. }
@@ -595,7 +595,7 @@ impl World {
         bad.map(|service| service.id).collect()
     }
 
-    /// The reason why the cluster is not at rest yet, if any.
+    /// Why the cluster has not converged yet, if it has not.
     fn unrest(&self) -> Option<(&'static Invariant, String)> {
         let (facts, hopeless) = (self.facts(), self.hopeless());
         let scene =
@@ -632,8 +632,8 @@ impl World {
                 format!("{} is held back until {:?}", task.name(), task.start_at),
             ));
         }
-        // A task that came back with its node after an update is replaced when the update is over, and some
-        // images take long.
+        // A task that came back with its node after an update is replaced when the update completes, and some
+        // images are slow to pull.
         let coming = self.log.truth.tasks().find(|task| {
             let node = task.node.and_then(|node| self.log.truth.node(node));
             task.is_live()
@@ -648,7 +648,7 @@ impl World {
         let is_moving = |service: &rswarm_control::model::Service| {
             service.update_status.as_ref().is_some_and(|status| status.state.is_moving())
         };
-        // An update without a deadline may wait for ever for room, and so may the updates after it.
+        // An update without a deadline may wait forever for capacity, and so may the updates after it.
         let waits = |id| self.log.truth.tasks_of(id).any(|task| task.is_live() && !task.note.is_empty());
         let is_stuck = |service: &rswarm_control::model::Service| {
             is_moving(service)
@@ -688,7 +688,7 @@ impl World {
         })
     }
 
-    /// Checks that the cluster converges after the storm, and then writes nothing.
+    /// Checks that the cluster converges after faults stop, and then writes nothing.
     fn converge(&mut self) {
         let timeout = self.with_slow_clocks(CONVERGE + self.pause_of_orders());
         let (mut deadline, mut dark) = (self.now + timeout, self.dark);
@@ -699,7 +699,7 @@ impl World {
             if self.options.operations {
                 self.tidy_up();
             }
-            // After a time without power the cluster has as long again.
+            // A full power outage restarts the convergence timeout.
             if std::mem::replace(&mut dark, self.dark) != self.dark {
                 deadline = self.now + timeout;
             }
@@ -718,7 +718,7 @@ impl World {
         if self.broken.is_none() && self.hopeless().is_empty() {
             let before = self.log.entries.len();
             self.run_for(IDLE);
-            // A release whose tasks wait for ever fails when its time is up, once.
+            // A release whose tasks stay pending fails once, when it times out.
             let is_outcome = |change: &_| matches!(change, rswarm_control::Change::SetOutcome { .. });
             let written =
                 self.log.entries[before..].iter().find(|it| !it.proposal.changes.iter().all(is_outcome));
@@ -729,7 +729,7 @@ impl World {
         self.check_replicas();
     }
 
-    /// A manager that lacks even the entries of a while ago.
+    /// Reports a manager that has not caught up to an earlier log length, `entries`.
     fn lags_behind(&self, entries: usize) -> Option<(&'static Invariant, String)> {
         let applied = |m: M| self.machines[m].replica.as_ref().map_or(0, |replica| replica.applied);
         let m = self.log.voters.values().copied().find(|m| applied(*m) < entries)?;

@@ -1,5 +1,5 @@
-//! The ordinary operations of a cluster, one after the other, while faults go on: each operation is a few steps,
-//! and each step says when it is done. After all of them, any one manager may be lost.
+//! Routine cluster operations, run in sequence during fault injection. Each consists of a few steps that report
+//! their completion. Afterward, the cluster must tolerate the loss of any one manager.
 
 use super::credentials::Line;
 use super::machine::Power;
@@ -13,9 +13,9 @@ use rswarm_control::{NodeId, level, membership, root_ca};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// How often somebody looks whether a step is done.
+/// How often a step is polled for completion.
 const POLL_INTERVAL: u64 = 250;
-/// A step that is not done after so long is left as it is. Without faults it must be done, however long that takes.
+/// A step is abandoned after this long. Without faults it must complete, however long that takes.
 const STEP_TIMEOUT: u64 = 60_000;
 /// How soon a write must succeed after the loss of a manager, and how soon the manager must be back.
 const WRITE_TIMEOUT: u64 = 10_000;
@@ -25,7 +25,7 @@ const DAY: u64 = 86_400_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// Another root certificate takes the place of the cluster's.
+    /// The root certificate is rotated.
     Rotate,
     /// A daemon is stopped, and the latest version started.
     Upgrade(M),
@@ -42,7 +42,7 @@ enum Step {
 }
 
 impl Step {
-    /// A node is not emptied as long as its tasks have no place elsewhere.
+    /// A drain does not complete while the node's tasks cannot be scheduled elsewhere.
     fn may_never_end(self) -> bool {
         matches!(self, Self::Availability(_, Availability::Drain))
     }
@@ -53,29 +53,29 @@ struct Begun {
     at: u64,
     /// The request that it sent to the cluster.
     request: Option<u64>,
-    /// Entries of the log that there were.
+    /// The length of the log when the step began.
     entries: usize,
-    /// The certificate that the step's machine had, and which start of its daemon it was.
+    /// The certificate serial number and daemon boot count of the step's machine when the step began.
     serial: u64,
     boot: u64,
 }
 
-/// The one who does all this, with chance of their own.
+/// The simulated operator, with a separate random generator.
 #[derive(Default)]
 pub(super) struct Operator {
     rng: Rng,
-    /// The level of the daemons that are installed now.
+    /// The feature level of the currently installed daemons.
     pub level: u32,
     steps: VecDeque<Step>,
     begun: Option<Begun>,
     /// How many operations were due.
     pub due: u32,
-    /// How many have said that they were done.
+    /// How many have reported completion.
     pub done: u32,
 }
 
 impl Operator {
-    /// Some clusters were founded by the version before.
+    /// Some clusters are bootstrapped by the previous version.
     pub(super) fn new(seed: u64, operates: bool) -> Self {
         let mut rng = Rng::new(seed ^ 0x0be7_a7e5);
         let is_old = operates && rng.percent(30);
@@ -85,7 +85,7 @@ impl Operator {
 }
 
 impl World {
-    /// Looks after the operation that is under way, or begins another.
+    /// Advances the current operation, or starts another.
     pub(super) fn operate(&mut self) {
         let Some(begun) = self.operator.begun.take() else { return self.next_step() };
         if self.is_done(&begun) {
@@ -104,7 +104,7 @@ impl World {
         }
     }
 
-    /// The step that is not done yet, in words.
+    /// Describes the pending step, if any.
     pub(super) fn operates(&self) -> Option<String> {
         let begun = self.operator.begun.as_ref()?;
         let away: Vec<_> = (0..self.machines.len()).filter(|m| !self.is_back(*m, begun.entries)).collect();
@@ -130,7 +130,7 @@ impl World {
         }
     }
 
-    /// The machines that are part of the cluster, with the nodes that they are.
+    /// The machines in the cluster, with their node objects.
     fn members(&self) -> Vec<(M, Arc<Node>)> {
         let machines = self.machines.iter().enumerate().filter(|(_, machine)| !machine.leaving);
         let known = |(m, machine): (M, &super::Machine)| {
@@ -222,7 +222,7 @@ impl World {
         self.operator.begun = Some(begun);
     }
 
-    /// Whether a step has said that it is done.
+    /// Whether a step has reported completion.
     fn is_done(&self, begun: &Begun) -> bool {
         let state = &self.log.truth;
         if begun.request.is_some_and(|request| self.requests.contains_key(&request)) {
@@ -237,7 +237,7 @@ impl World {
             }
             Step::Availability(m, Availability::Drain) => {
                 let node = self.machines[m].node.and_then(|node| state.node(node));
-                // Somebody else may want it to take tasks again, or has sent it away.
+                // The simulated user may have reactivated or removed the node.
                 node.is_none_or(|node| {
                     node.availability != Availability::Drain
                         || node.status == NodeStatus::Left
@@ -247,7 +247,7 @@ impl World {
             Step::Availability(..) | Step::Join(_) | Step::Leave(_) => true,
             Step::Renew(m) => {
                 let machine = &self.machines[m];
-                // A daemon that ended meanwhile asks again when it is due.
+                // A daemon that restarted in the meantime renews when the certificate is due.
                 machine.agent.finished
                     || machine.boot != begun.boot
                     || machine.credentials.as_ref().is_some_and(|own| own.serial > begun.serial)
@@ -256,7 +256,7 @@ impl World {
         }
     }
 
-    /// Whether a machine takes part again, also in the log up to this entry, if it is part of the cluster.
+    /// Whether a machine has rejoined and caught up to `entries`, provided that it is part of the cluster.
     fn is_back(&self, m: M, entries: usize) -> bool {
         let machine = &self.machines[m];
         let node = machine.node.and_then(|node| self.log.truth.node(node));
@@ -270,7 +270,7 @@ impl World {
             && machine.replica.as_ref().is_none_or(|replica| replica.applied >= entries)
     }
 
-    /// Everything stands still for up to a year: longer than certificates hold.
+    /// Powers everything off for up to a year, which is longer than certificates are valid.
     fn holiday(&mut self) {
         let away = self.operator.rng.between(1, 400) * DAY;
         for m in 0..self.machines.len() {
@@ -291,7 +291,7 @@ impl World {
         }
     }
 
-    /// Somebody sees to it that there are three managers.
+    /// Ensures that there are three managers.
     pub(super) fn want_three_managers(&mut self) {
         let members = self.members();
         let managers = members.iter().filter(|(_, node)| node.role == Role::Manager).count();
@@ -302,8 +302,8 @@ impl World {
         }
     }
 
-    /// Sees to what only a person can: nodes that no machine is any more, or never was, as the answer to its wish to join was
-    /// lost, and machines that were removed while the root was replaced, so that no manager can tell them.
+    /// Performs the cleanup that needs an administrator: nodes that have no machine (or never had one, because the join
+    /// response was lost), and machines removed during a root rotation, which no manager can notify.
     pub(super) fn tidy_up(&mut self) {
         let is_one =
             |node| self.machines.iter().any(|machine| machine.node == Some(node) && !machine.leaving);
@@ -328,7 +328,7 @@ impl World {
         }
     }
 
-    /// `rswarm rejoin` on machines that know none of today's managers, since all that they knew have gone meanwhile.
+    /// Runs `rswarm rejoin` on machines whose known managers have all left the cluster.
     fn rejoin_the_forgotten(&mut self) {
         let Some(leader) = self.log.leader else { return };
         let managers: Vec<M> = self.log.voters.values().copied().collect();
@@ -344,9 +344,9 @@ impl World {
         }
     }
 
-    /// Loses each manager in turn: others must take a write, and it must come back.
+    /// Takes down each manager in turn: the others must accept a write, and it must rejoin.
     pub(super) fn lose_each_manager(&mut self) {
-        // The oldest seat last: what its daemon has kept since the beginning is forgotten when it is lost itself.
+        // The oldest member goes last, because taking it down discards the in-memory state it has had since the start.
         let managers: Vec<M> = self.log.voters.values().rev().copied().collect();
         if managers.len() < 3 {
             return;

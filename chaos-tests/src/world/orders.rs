@@ -16,38 +16,38 @@ use rswarm_control::{Change, ContentId, PayloadId, Proposal, State, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often leaders look at the certificates that are due.
+/// How often leaders check for certificates that are due.
 const POLL_INTERVAL: u64 = 500;
-/// The most orders of a leader at the same time.
+/// The maximum number of concurrent orders per leader.
 const CONCURRENCY_MAX: usize = 10;
-/// How long a leader waits for gateways that do not have an answer yet.
+/// How long a leader waits for the challenge response to reach the gateways.
 const PROPAGATION_TIMEOUT: u64 = 5_000;
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// The next step of the work on a host's certificate.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
-    /// To go on with the order in the state, or to make a key for a new one.
+    /// Resume the recorded order, or generate a key for a new one.
     Begin,
-    /// To record an order with this key.
+    /// Record an order with this key.
     Record(PayloadId),
-    /// To place the order.
+    /// Place the order.
     Place,
-    /// To ask what will prove the host.
+    /// Fetch the challenge for the host.
     Prove { url: String },
-    /// To let the authority look for the answer, once the gateways have it.
+    /// Ask the CA to validate the challenge, once the gateways have the response.
     Check { url: String, answer: ChallengeAnswer, since: u64 },
-    /// To let the authority look for the record in DNS.
+    /// Ask the CA to validate the DNS record.
     CheckRecord { url: String },
-    /// To get the certificate.
+    /// Fetch the certificate.
     Fetch { url: String },
-    /// To store the certificate, whose bytes were added.
+    /// Store the certificate, whose payload has been uploaded.
     Store { payload: PayloadId, certificate: Certificate },
-    /// To record the certificate in this secret.
+    /// Record the certificate in this secret.
     Keep { secret: ContentId, certificate: Certificate },
-    /// To record a failure.
+    /// Record a failure.
     Fail(OrderError),
-    /// To forget a host without a route.
+    /// Forget a host that has no route.
     Forget,
 }
 
@@ -55,7 +55,7 @@ pub(super) enum Step {
 enum Taken {
     /// These changes are proposed. The next step begins when they are in the state.
     Wrote(Vec<Change>, Option<Step>),
-    /// The authority was asked.
+    /// A request was sent to the CA.
     Requested(Step),
 }
 
@@ -120,7 +120,7 @@ impl World {
         }
     }
 
-    /// Goes on when the changes of a step are in the state, or have come too late.
+    /// Continues once a step's changes have been applied, or have turned out to be stale.
     pub(super) fn order_written(
         &mut self,
         m: M,
@@ -250,13 +250,13 @@ impl World {
         })
     }
 
-    /// Whether each gateway that an authority may ask has an answer.
+    /// For each gateway that the CA may contact, whether it has the challenge response.
     fn gateways(&self, answer: &ChallengeAnswer) -> Vec<bool> {
         let answers = self.machines.iter().filter_map(|machine| {
             let node = self.log.truth.node(machine.node?).filter(|node| has_gateway(node));
             let is_asked = machine.power == Power::On
                 && !machine.leaving
-                // After the storm, each gateway hears of the answer in time.
+                // After faults stop, every gateway receives the challenge response in time.
                 && (!self.quiet || machine.agent.has_session());
             let table = machine.agent.table.as_ref();
             node.filter(|_| is_asked).map(|_| table.is_some_and(|table| table.answers.contains(answer)))

@@ -49,8 +49,8 @@ impl World {
         }
     }
 
-    /// Asks for a rebalance, switches automatic ones on or off, or changes taints or the address pools. `false` if the user did
-    /// nothing.
+    /// Requests a rebalance, toggles automatic rebalancing, or changes taints or the address pools. `false` if the user
+    /// did nothing.
     pub(super) fn rearrange(&mut self) -> bool {
         let mut rng = self.aside();
         match rng.below(100) {

@@ -6,17 +6,17 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// The longest storm of a line, in seconds.
+/// The maximum duration of fault injection that a line may specify, in seconds.
 const STORM_MAX: u64 = 7 * 86_400;
-/// The most numbers of a list; a search writes fewer.
+/// The maximum length of a list of skipped events; a search writes shorter ones.
 const LEFT_OUT_MAX: usize = 100_000;
 
-/// The faults, wishes and operations that are left out of a run, by their number in it.
+/// The faults, user requests and operations to skip in a run, by sequence number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeftOut {
-    /// Faults of the storm.
+    /// Injected faults.
     pub faults: BTreeSet<u32>,
-    /// Wishes of the user.
+    /// User requests.
     pub wishes: BTreeSet<u32>,
     /// Operations.
     pub operations: BTreeSet<u32>,
@@ -27,11 +27,11 @@ pub struct LeftOut {
 pub struct Replay {
     /// Its seed.
     pub seed: u64,
-    /// The length of its storm, and what is left out.
+    /// The duration of fault injection, and the events to skip.
     pub options: Options,
 }
 
-/// The line as in `tests/seeds`: a seed, the seconds of storm if they are not 120, and what is left out.
+/// The format of `tests/seeds`: a seed, the seconds of fault injection unless 120, and the events to skip.
 impl fmt::Display for Replay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.seed)?;

@@ -7,7 +7,7 @@
 use super::{Options, Outcome, Replay, Verdict, run};
 use std::time::Duration;
 
-/// The shortest storm, in seconds.
+/// The minimum duration of fault injection, in seconds.
 const STORM_MIN: u64 = 1;
 
 /// A reduced run that still fails.

@@ -5,8 +5,7 @@ use super::rng::Rng;
 use super::{Event, M, World};
 use std::collections::BTreeSet;
 
-/// The faults that happen in this world. Each kind has a chance of one half, so that some worlds have only
-/// one.
+/// The kinds of faults enabled in this run. Each is enabled with probability 1/2, so some runs have only one.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FaultMix {
     kinds: Vec<Fault>,
@@ -50,7 +49,7 @@ const FAULTS: [Fault; 13] = [
 impl FaultMix {
     pub(super) fn draw(rng: &mut Rng) -> Self {
         let mut kinds: Vec<Fault> = FAULTS.into_iter().filter(|_| rng.percent(50)).collect();
-        // In few worlds, all machines lose power at once.
+        // In a few runs, all machines lose power at once.
         if rng.percent(60) {
             kinds.retain(|kind| *kind != Fault::Everything);
         }

@@ -16,9 +16,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const GIB: u64 = 1 << 30;
-/// The most services at a time.
+/// The maximum number of services at a time.
 const SERVICES_MAX: usize = 8;
-/// The most machines, with those that have left.
+/// The maximum number of machines, including those that have left.
 pub(super) const MACHINES_MAX: usize = 12;
 /// The number of times that an unanswered request is repeated.
 const TRIES: u32 = 40;
@@ -33,7 +33,7 @@ pub(super) struct PendingRequest {
 }
 
 impl World {
-    /// The first machine founds a cluster, and others join.
+    /// Bootstraps a cluster on the first machine, and joins others.
     pub(super) fn found(&mut self) {
         let managers = self.rng.pick(&[1, 3, 3, 3, 5]).unwrap_or(3);
         let workers = self.rng.below(5);
@@ -119,7 +119,7 @@ impl World {
         self.numbered_request(request, machine);
     }
 
-    /// Returns the request's number: until it is answered, refused or given up, it is among `requests`.
+    /// Returns the request's number. It stays in `requests` until it succeeds, is rejected or is abandoned.
     pub(super) fn numbered_request(&mut self, request: Request, machine: Option<M>) -> u64 {
         let number = self.fresh();
         self.requests.insert(number, PendingRequest { request, tries: 0, machine });
@@ -127,7 +127,7 @@ impl World {
         number
     }
 
-    /// Sends a request to the leader, or to a manager that believes to lead.
+    /// Sends a request to the leader, or to a manager that believes it is the leader.
     pub(super) fn ask(&mut self, number: u64) {
         let Some(asked) = self.requests.get_mut(&number) else { return };
         asked.tries += 1;
@@ -200,7 +200,7 @@ impl World {
         }
     }
 
-    /// Repeats a request whose answer was lost. The answer may then be that it was carried out already.
+    /// Retries a request whose response was lost. The response may then say that it was already applied.
     pub(super) fn unanswered(&mut self, number: u64) {
         let wait = self.rng.between(50, 1_000);
         self.after(wait, Event::Ask { request: number });
@@ -226,7 +226,7 @@ impl World {
         let some = services.get(self.rng.below(services.len() as u64) as usize).cloned();
         let name = some.as_ref().map(|service| service.spec.name.clone());
         let dice = self.rng.below(100);
-        // This mistake shows only in updates that fail.
+        // This injected bug shows only in failing updates.
         if let (Some(Planted::OneFailureMore), Some(old), 25..) = (self.options.planted, &some, dice)
             && let Mode::Replicated { replicas: 2.. } = old.spec.mode
         {

@@ -322,8 +322,8 @@ pub fn told(tasks: &[Task]) -> String {
     if text.is_empty() { "no tasks".to_string() } else { text }
 }
 
-/// Waits until a condition holds, and returns how long that took. After [`PATIENCE`] times `seconds`, the
-/// error quotes the last obstacle; `seconds` are those of an idle machine.
+/// Waits until a condition holds, and returns how long that took. `seconds` is the timeout on an idle machine, and
+/// is scaled up to allow for a busy one. On timeout, the error includes the last failure.
 pub fn eventually(what: &str, seconds: u64, mut condition: impl FnMut() -> Result<bool>) -> Result<Duration> {
     let began = Instant::now();
     let bound = Duration::from_secs(seconds * PATIENCE);
@@ -337,7 +337,7 @@ pub fn eventually(what: &str, seconds: u64, mut condition: impl FnMut() -> Resul
         if began.elapsed() > bound {
             return Err(why.context(format!("waited {} s in vain until {what}", bound.as_secs())));
         }
-        // Most checks run commands, which would otherwise keep a processor from the cluster.
+        // Most checks run commands, which would otherwise take CPU time from the cluster.
         thread::sleep(asked.elapsed().clamp(LOOK[0], LOOK[1]));
     }
 }
@@ -392,7 +392,7 @@ pub fn inside<T: Send>(pid: i32, act: impl FnOnce() -> Result<T> + Send) -> Resu
     Netns::open(Path::new(&format!("/proc/{pid}/ns/net")))?.run(act)?
 }
 
-/// The IPv4 addresses of a name, from a container's own name server. Call it [`inside`] the container.
+/// The IPv4 addresses of a name, from a container's own DNS server. Call it [`inside`] the container.
 pub fn lookup(name: &str) -> Result<Vec<Ipv4Addr>> {
     let socket = std::net::UdpSocket::bind("127.0.0.1:0")?;
     socket.set_read_timeout(Some(Duration::from_secs(2)))?;

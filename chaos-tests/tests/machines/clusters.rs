@@ -812,7 +812,7 @@ fn traces(cluster: &Cluster, node: &str) -> Result<String> {
     cluster.lab.node(node).exec(&["sh", "-c", look])?.ok()
 }
 
-/// The control groups below a directory that are named after a task.
+/// The cgroups below a directory that are named after a task.
 fn control_groups_of(directory: &std::path::Path, task: &str) -> Vec<std::path::PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {

@@ -31,7 +31,7 @@ use crate::lab::{
 /// `lab-ground BASE`: holds a user's namespaces until it is killed.
 pub(in crate::lab) const GROUND: &str = "lab-ground";
 
-/// The namespaces of a ground.
+/// The namespaces that the holder keeps alive.
 const NAMESPACES: CloneFlags =
     CloneFlags::CLONE_NEWUSER.union(CloneFlags::CLONE_NEWNS).union(CloneFlags::CLONE_NEWNET);
 
@@ -41,7 +41,7 @@ pub(super) struct Ground {
 }
 
 impl Ground {
-    /// Lets the command run in the ground's namespaces, as their root.
+    /// Makes the command run as root in the holder's namespaces.
     pub fn put(self, command: &mut Command) -> Result<()> {
         let holder: OwnedFd =
             self.process.open().context("the process that holds the user namespace has exited")?;
@@ -68,7 +68,7 @@ impl Ground {
     }
 }
 
-/// The lock for starting and ending a user's ground.
+/// The lock for starting and stopping a user's namespace holder.
 pub(super) struct Claim {
     base: PathBuf,
     _lock: Flock<File>,
@@ -85,7 +85,7 @@ pub(super) fn claim(base: &Path) -> Result<Claim> {
 }
 
 impl Claim {
-    /// The ground, started if there is none.
+    /// Returns the namespace holder, starting it if necessary.
     pub fn ground(&self) -> Result<Ground> {
         if let Some(process) = find(&self.base).filter(|process| process.is_alive()) {
             return Ok(Ground { process });
@@ -113,7 +113,7 @@ impl Claim {
         }
     }
 
-    /// Ends the ground, and removes what is left of the user's labs on disk.
+    /// Stops the namespace holder, and removes the remaining files of the user's labs.
     pub fn end(self) -> Result<()> {
         if let Some(process) = find(&self.base) {
             process.signal(Signal::KILL).context("cannot kill the process that holds the user namespace")?;
@@ -129,7 +129,7 @@ impl Claim {
     }
 }
 
-/// Finds the ground of the labs in this directory by its command line, because a record could be out of date.
+/// Finds the namespace holder of this directory's labs by its command line, because a record could be stale.
 fn find(base: &Path) -> Option<Process> {
     use std::os::unix::{ffi::OsStrExt, fs::MetadataExt};
     let own = |process: &Process| {
@@ -138,7 +138,7 @@ fn find(base: &Path) -> Option<Process> {
     with_arguments(&[GROUND.as_bytes(), base.as_os_str().as_bytes()]).into_iter().find(own)
 }
 
-/// The ground that another process has started for the labs in this directory.
+/// The namespace holder that another process has started for the labs in this directory.
 pub(super) fn existing(base: &Path) -> Result<Ground> {
     Ok(Ground { process: find(base).context("the process that holds the user namespace has exited")? })
 }
@@ -166,7 +166,7 @@ pub(in crate::lab) fn hold(arguments: &[OsString]) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The reason why an ordinary user cannot make a lab here, with the cure.
+/// Explains why an unprivileged user cannot create a lab here, and how to fix it.
 fn forbidden(what: &str, error: Errno) -> anyhow::Error {
     let fix = match error {
         Errno::ENOSPC | Errno::EUSERS => "the limit is in /proc/sys/user/max_user_namespaces".to_string(),

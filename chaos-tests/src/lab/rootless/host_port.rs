@@ -36,7 +36,7 @@ use crate::lab::{
 /// `lab-door BASE NAME`: forwards connections from its standard input, a listening socket, into the lab.
 pub(in crate::lab) const DOOR: &str = "lab-door";
 
-/// The most connections at once; more wait.
+/// The maximum number of concurrent connections; further ones wait.
 const CONNECTIONS_MAX: usize = 256;
 
 /// Time for a node to accept a connection before another one is tried.
@@ -45,7 +45,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The number of ports after the first that are tried before any free one is taken.
 const PORTS_TRIED: u16 = 20;
 
-/// Opens the door of a lab, unless it is open, and returns its port.
+/// Opens a lab's host port unless it is already open, and returns the port number.
 pub(super) fn ensure(base: &Path, name: &str) -> Result<u16> {
     let base = fs::canonicalize(base).with_context(|| format!("cannot resolve {}", base.display()))?;
     let note = base.join(name).join("door");
@@ -64,7 +64,7 @@ pub(super) fn ensure(base: &Path, name: &str) -> Result<u16> {
     Ok(port)
 }
 
-/// Closes the door. Does nothing if it is closed.
+/// Closes the host port. Does nothing if it is closed.
 pub(super) fn close(base: &Path, name: &str) -> Result<()> {
     let Ok(base) = fs::canonicalize(base) else { return Ok(()) };
     if let Some(process) = find(&base, name) {

@@ -34,10 +34,10 @@ use ground::Ground;
 pub(super) use ground::{GROUND, hold as hold_ground};
 pub(super) use host_port::{DOOR, hold as hold_door};
 
-/// Gives a command that runs in the ground the address of its lab's door.
+/// Passes the address of the lab's host port to a command that runs in the holder's namespaces.
 const HOST_PORT_VARIABLE: &str = "RSWARM_LAB_DOOR";
 
-/// The intention of a command about labs.
+/// What a lab command is about to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Intent<'a> {
     /// Make this lab.
@@ -50,14 +50,14 @@ pub enum Intent<'a> {
     Use,
 }
 
-/// Runs this very command line in the user's ground, if the user is not root, and returns its exit code;
-/// `None` if the command is to continue here.
+/// If the user is not root, reruns this command line in the holder's namespaces and returns its exit code.
+/// Returns `None` if the command should continue in this process.
 ///
 /// Call it before a second thread is started. For [`Intent::Use`] it does not return on success: the command
 /// replaces this process.
 ///
 /// # Errors
-/// If this machine denies namespaces to ordinary users; the error names the cure.
+/// If the host forbids unprivileged user namespaces; the error explains the fix.
 pub fn enter_namespaces(intent: Intent<'_>) -> Result<Option<ExitCode>> {
     if nix::unistd::geteuid().is_root() {
         return Ok(None);
@@ -66,7 +66,7 @@ pub fn enter_namespaces(intent: Intent<'_>) -> Result<Option<ExitCode>> {
     match intent {
         Intent::Up(name) => up(&base, name).map(Some),
         Intent::Down(name) => down(&base, name).map(Some),
-        // There are no labs to look at, so no ground is needed.
+        // There are no labs, so no namespace holder is needed.
         _ if Lab::list(&base)?.is_empty() => Ok(None),
         Intent::Use | Intent::Start(_) => {
             let claim = ground::claim(&base)?;
@@ -82,12 +82,12 @@ pub fn enter_namespaces(intent: Intent<'_>) -> Result<Option<ExitCode>> {
     }
 }
 
-/// The address on this machine that leads to the lab, for a command that runs in the ground.
+/// The host address that forwards to the lab, for a command that runs in the holder's namespaces.
 pub fn door() -> Option<String> {
     std::env::var(HOST_PORT_VARIABLE).ok()
 }
 
-/// Whether this process is in a user namespace, where root has fewer rights.
+/// Whether this process is in a user namespace, where root has fewer privileges.
 pub fn is_inside() -> bool {
     let map = fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
     !map.split_whitespace().eq(["0", "0", "4294967295"])
@@ -122,7 +122,7 @@ fn up(base: &Path, name: &str) -> Result<ExitCode> {
     let claim = ground::claim(base)?;
     let ground = claim.ground()?;
     let directory = base.join(name);
-    // From here on there is a lab that needs the ground.
+    // From here on, there is a lab that needs the namespace holder.
     record::private_directory(&directory)?;
     let mut command = itself(base, ground)?;
     if !is_lab(&directory) {
@@ -154,7 +154,7 @@ fn down(base: &Path, name: &str) -> Result<ExitCode> {
     Ok(code(status))
 }
 
-/// Removes a lab's traces from the real machine, and the ground if it has no lab left.
+/// Removes a lab's remains from the host, and stops the namespace holder if no lab is left.
 fn clear(base: &Path, name: &str) -> Result<()> {
     let claim = ground::claim(base)?;
     host_port::close(base, name)?;
@@ -172,7 +172,7 @@ fn is_lab(directory: &Path) -> bool {
     directory.join("lab.json").exists()
 }
 
-/// This process's own command line, to be run in the ground.
+/// This process's command line, to be run in the holder's namespaces.
 fn itself(base: &Path, ground: Ground) -> Result<Command> {
     let program = own_program()?;
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
@@ -186,17 +186,16 @@ fn own_program() -> Result<PathBuf> {
     std::env::current_exe().context("cannot find the current executable")
 }
 
-/// The process to which a request to end is forwarded.
+/// The process to which termination signals are forwarded.
 static FOLLOWED: AtomicI32 = AtomicI32::new(0);
 
-/// Runs a command to its end. Signals from the terminal reach the command directly, and a request to end is
-/// forwarded; this process waits for its decision.
+/// Runs a command to completion. Signals from the terminal reach it directly, and termination signals are
+/// forwarded; this process only waits for it to exit.
 fn follow(command: &mut Command) -> Result<ExitStatus> {
     extern "C" fn forward_signal(number: i32) {
         let pid = FOLLOWED.load(Ordering::Relaxed);
         if pid > 0 {
-            // SAFETY: may be called in a signal handler; the child is not waited for before the number is
-            // cleared.
+            // SAFETY: `kill` is async-signal-safe, and the child is not reaped before the PID is cleared.
             unsafe { nix::libc::kill(pid, number) };
         }
     }

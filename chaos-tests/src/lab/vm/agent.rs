@@ -41,11 +41,11 @@ pub(in crate::lab) const PORT: u16 = 1022;
 /// The variable with its key.
 pub(super) const KEY: &str = "RSWARM_LAB_KEY";
 
-/// The most bytes of the first two lines of a connection.
+/// The maximum size of a connection's first two lines, in bytes.
 pub(super) const LINE_MAX: u64 = 256 << 10;
-/// The most bytes of a piece.
+/// The maximum size of a chunk, in bytes.
 pub(super) const CHUNK_MAX: usize = 64 << 10;
-/// Time for the first two lines.
+/// The timeout for the first two lines.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause between two attempts to reach a machine.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
@@ -53,19 +53,19 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(in crate::lab) enum Request {
-    /// Connects to its first process.
+    /// Connects to the VM's init process.
     Orders,
     /// Connects to its daemon.
     Daemon,
     /// Runs a command.
     Run(Vec<String>),
-    /// Asks whether this address answers within so many milliseconds: the answer is `yes`, `no`, or an error.
+    /// Checks whether this address responds within the given milliseconds. The response is `yes`, `no`, or an error.
     Reach(SocketAddr, u64),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Input for the command; an empty piece is the end.
+    /// Input for the command; an empty chunk means EOF.
     Input = 0,
     /// The command's standard output.
     Output = 1,
@@ -100,9 +100,9 @@ pub(super) fn receive(mut from: impl Read) -> Result<(Kind, Vec<u8>)> {
     Ok((Kind::of(kind).context("unknown chunk kind")?, chunk))
 }
 
-/// Copies until the reader ends, and then ends the writer.
+/// Copies until EOF, and then closes the writer.
 pub(super) fn pump(mut from: impl Read, mut to: impl Write) {
-    // Either end may go at any time; the other one notices the end.
+    // Either side may disconnect at any time; the other then sees EOF.
     let _ = std::io::copy(&mut from, &mut to);
 }
 
@@ -243,8 +243,7 @@ fn run(stream: &TcpStream, words: &[String], environment: &[(OsString, OsString)
     let has_ended = ended.clone();
     thread::spawn(move || {
         feed(&mut from, input);
-        // The client is gone. The number still belongs to the command's group, because the command has not
-        // been waited for.
+        // The client has disconnected. The process group ID is still valid, because the command is not yet reaped.
         if !*has_ended.lock().unwrap_or_else(PoisonError::into_inner) {
             let _ = killpg(group, Signal::SIGKILL);
         }
@@ -312,8 +311,8 @@ pub(super) fn call(address: Ipv4Addr, key: &str, request: &str, timeout: Duratio
     let mut stream = loop {
         let left = end.saturating_duration_since(Instant::now()).max(RETRY_DELAY);
         match TcpStream::connect_timeout(&to, left) {
-            // The kernel reports this when the address has not answered for three seconds. A machine that has
-            // just booted, with a small share of a processor, may need longer.
+            // The kernel reports this when the address has not responded for three seconds. A VM that has just
+            // booted with a small CPU share may need longer.
             Err(error) if error.kind() == ErrorKind::HostUnreachable && Instant::now() < end => {
                 thread::sleep(RETRY_DELAY);
             }

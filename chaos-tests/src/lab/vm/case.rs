@@ -46,7 +46,7 @@ use crate::{
 
 /// Time for a running machine to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-/// The machine's facts fill a disk of this size, in bytes.
+/// The size of the disk that holds the VM's boot settings, in bytes.
 const FACTS_LEN: usize = 128 << 10;
 /// The kernel's last message before a reboot.
 const REBOOTING: &str = "reboot: Restarting system";
@@ -142,7 +142,7 @@ fn fresh_key() -> Result<String> {
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-/// Writes the facts, which the machine sees as a disk.
+/// Writes the boot settings, which the VM sees as a disk.
 fn write_facts(facts: &Facts) -> Result<()> {
     let mut text = serde_json::to_vec(facts)?;
     ensure!(text.len() <= FACTS_LEN, "the VM configuration exceeds {FACTS_LEN} bytes");
@@ -170,7 +170,7 @@ struct Supervisor {
 
 struct State {
     began: Instant,
-    /// How long the machine took to boot, once it is up, and whether its processor is KVM's.
+    /// Once the VM is up: how long it took to boot, and whether it uses KVM.
     up: Option<(Duration, bool)>,
     is_paused: bool,
     /// How often the machine has rebooted or was reset.
@@ -208,8 +208,8 @@ impl Supervisor {
                 }
                 return ControlFlow::Break(());
             }
-            // A machine that panics during its boot would stay like that for ever. After the boot it does
-            // stay, as real machines do.
+            // A VM that panics during boot would hang forever. After boot, a panic does leave it hanging, like a
+            // real machine.
             _ if state.up.is_none() && line.contains("Kernel panic") => return ControlFlow::Break(()),
             _ => {}
         }
@@ -226,7 +226,7 @@ impl Supervisor {
         loop {
             let Ok((stream, _)) = listener.accept() else { return };
             let (case, path) = (self.clone(), path.to_owned());
-            // A client that disconnects or sends nonsense harms only itself.
+            // A client that disconnects or sends an invalid command affects only itself.
             thread::spawn(move || {
                 let done = match path.as_str() {
                     ORDERS => case.obey(&stream),
@@ -263,7 +263,7 @@ impl Supervisor {
         done
     }
 
-    /// A machine that is reset closes no connections: its clients would wait for ever.
+    /// Closes all connections. A VM that is reset does not close them, so its clients would wait forever.
     fn hang_up(&self) {
         for call in self.calls().1.values() {
             let _ = call.shutdown(Shutdown::Both);
@@ -274,8 +274,7 @@ impl Supervisor {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes one order: one line in, one line out. Orders that the case does not know are forwarded to the
-    /// machine.
+    /// Handles one control command: one request line, one response line. Unknown commands are forwarded to the VM.
     fn obey(&self, stream: &UnixStream) -> Result<()> {
         stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
         let order = agent::line(stream)?;

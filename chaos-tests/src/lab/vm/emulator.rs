@@ -30,14 +30,14 @@ use crate::vm::{
     qemu::{self, KVM_TIMEOUT},
 };
 
-/// The socket on which the emulator takes orders, inside the case.
+/// The QEMU monitor socket, in the supervisor's mount namespace.
 pub(super) const MONITOR: &str = "/run/lab/monitor.sock";
-/// The file with the machine's facts, inside the case.
+/// The file with the VM's boot settings, in the supervisor's mount namespace.
 pub(super) const FACTS: &str = "/run/lab/facts";
 /// The name of the machine's disk, by which it can be slowed down.
 pub(super) const DISK: &str = "state";
 
-/// The most bytes of a console that are kept.
+/// The maximum number of bytes of console output to keep.
 const CONSOLE_MAX: u64 = 16 << 20;
 
 pub(super) struct Parts<'a> {
@@ -54,8 +54,8 @@ pub(super) struct Parts<'a> {
     pub pid: &'a AtomicI32,
 }
 
-/// Makes every write of the emulator to a file fail from now on, or none: to the machine its disk is broken.
-/// No command of the emulator's monitor can do that.
+/// Makes all of the emulator's file writes fail, or succeed again, so that the VM sees a broken disk. The QEMU
+/// monitor has no command for this.
 pub(super) fn break_disk(emulator: &AtomicI32, broken: bool) -> Result<()> {
     let pid = Pid::from_raw(emulator.load(Ordering::Relaxed)).context("there is no emulator")?;
     let limit = Rlimit { current: broken.then_some(0), maximum: None };
@@ -70,8 +70,8 @@ pub(super) fn kill(emulator: &AtomicI32) -> Result<()> {
 }
 
 impl Parts<'_> {
-    /// Runs the machine until its emulator ends. `heard` receives each line of the console, and whether the
-    /// processor is KVM's, and may end the machine.
+    /// Runs the VM until its emulator exits. `heard` receives each console line and whether KVM is in use, and may
+    /// stop the VM.
     pub fn run(&self, heard: &mut dyn FnMut(&str, bool) -> ControlFlow<()>) -> Result<()> {
         let note = self.lab.join(NO_KVM);
         if qemu::has_kvm() && !note.exists() {
@@ -87,7 +87,7 @@ impl Parts<'_> {
         }
     }
 
-    /// Returns whether the kernel started its first process.
+    /// Returns whether the kernel started its init process.
     fn attempt(
         &self,
         accelerated: bool,

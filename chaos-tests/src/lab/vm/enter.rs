@@ -33,7 +33,7 @@ pub(in crate::lab) fn run(case: Process, words: Vec<String>) -> Result<ExitCode>
     let out = stream.try_clone().context("cannot duplicate a socket")?;
     thread::spawn(move || {
         let (mut input, mut chunk) = (std::io::stdin(), vec![0; CHUNK_MAX]);
-        // An empty piece is the end.
+        // An empty chunk means EOF.
         while let Ok(length) = input.read(&mut chunk) {
             if send(&out, Kind::Input, &chunk[..length]).is_err() || length == 0 {
                 return;
@@ -57,7 +57,7 @@ pub(in crate::lab) fn run(case: Process, words: Vec<String>) -> Result<ExitCode>
     }
 }
 
-/// Whether the machine gets an answer from this address within `bound`.
+/// Whether the VM gets a response from this address within `bound`.
 pub(in crate::lab) fn reaches(case: Process, target: SocketAddr, bound: Duration) -> Result<bool> {
     let millis = u64::try_from(bound.as_millis()).unwrap_or(u64::MAX);
     let stream = begin(case, &Request::Reach(target, millis))?;

@@ -33,25 +33,25 @@ use crate::{
     vm::{init, qemu::UP},
 };
 
-/// A file by which the first process knows that it is in a machine.
+/// A marker file that tells the init process that it runs in a VM.
 pub(super) const MARK: &str = "/rswarm-lab-machine";
 /// The path of the program in a machine.
 pub(super) const PROGRAM: &str = "/bin/rswarm";
-/// `lab-inside`: the first process, once its files are in their final place.
+/// `lab-inside`: the init process, after switching to the final root.
 pub(in crate::lab) const INSIDE: &str = "lab-inside";
-/// The line that tells that it takes orders.
+/// The line that signals readiness for control commands.
 pub(super) const READY: &str = "rswarm-lab: ready";
 
 const DISK: &str = "vda";
 const FACTS: &str = "vdb";
 /// The mount point of the disk.
 pub(in crate::lab) const DISK_POINT: &str = "/var/lib";
-/// The prefix of the port by which the daemon's log leaves; a number of the kernel's choice follows.
+/// The name prefix of the virtio port that carries the daemon's log. The kernel appends a number.
 const LOG_PORT: &str = "vport";
 /// Time for a device to appear.
 const DEVICE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The facts that a machine gets when it boots.
+/// The settings that a VM receives at boot.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Facts {
     pub name: String,
@@ -61,7 +61,7 @@ pub(super) struct Facts {
     /// The key that clients of its agent must know.
     pub key: String,
     pub capacity: Option<Capacity>,
-    /// By how much its clock is to be wrong.
+    /// Its clock offset.
     pub clock_ms: i64,
     /// The command that it runs in place of the daemon.
     pub daemon: Option<Vec<String>>,
@@ -69,7 +69,7 @@ pub(super) struct Facts {
     pub environment: Vec<(String, String)>,
 }
 
-/// If this is the first process of a lab's machine, does its work and never returns.
+/// If this is the init process of a lab VM, runs it and never returns.
 pub(in crate::lab) fn dispatch() -> Option<ExitCode> {
     (std::process::id() == 1 && Path::new(MARK).exists()).then(|| {
         let is_home = std::env::args_os().nth(1).is_some_and(|word| word == INSIDE);
@@ -78,7 +78,7 @@ pub(in crate::lab) fn dispatch() -> Option<ExitCode> {
             eprintln!("the machine cannot be set up: {error:#}");
         }
         nix::unistd::sync();
-        // Returns only on failure; the end of the first process ends the machine too.
+        // Returns only on failure; the VM also stops when its init process exits.
         let _ = reboot(RebootCommand::PowerOff);
         ExitCode::FAILURE
     })
@@ -129,7 +129,7 @@ fn live() -> Result<()> {
     bail!("the init process was asked to exit")
 }
 
-/// Whether the processor is emulated by QEMU, and so slow: QEMU's name is where hypervisors put theirs.
+/// Whether the CPU is emulated by QEMU, and therefore slow, according to the hypervisor signature.
 fn is_emulated() -> bool {
     #[cfg(target_arch = "x86_64")]
     {

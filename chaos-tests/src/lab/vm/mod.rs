@@ -29,15 +29,14 @@ pub(super) use case::hold;
 use super::record::{NodeRecord, Record};
 use crate::vm::{Kernel, NEEDED, image, qemu};
 
-/// The least memory of a machine, in MiB: for a moment it holds the image it boots from twice.
+/// The minimum memory of a VM, in MiB. It briefly holds two copies of its boot image.
 pub const MEMORY_MIN: u32 = 256;
 /// The default memory, in MiB.
 pub const MEMORY: u32 = 512;
-/// The default size of its disk, in bytes. The image takes only the room of its content.
+/// The default disk size, in bytes. The image is sparse.
 const DISK: u64 = 4 << 30;
 
-/// The modules that a machine needs beside [`NEEDED`]: for its disks, its network and the port by which its
-/// log leaves.
+/// The modules that a VM needs in addition to [`NEEDED`]: for its disks, its network and its log port.
 const DEVICES: [&str; 2] = ["virtio_net", "virtio_console"];
 
 /// Time for a machine to boot, even an emulated one beside others.
@@ -51,7 +50,7 @@ const NO_KVM: &str = "no-kvm";
 const DISK_FILE: &str = "disk.img";
 /// The output of its console.
 pub(super) const CONSOLE: &str = "console.log";
-/// The socket for commands to the machine, inside the case.
+/// The socket for commands to the VM, in the supervisor's mount namespace.
 pub(super) const DOOR: &str = "/run/lab/guest.sock";
 
 /// The kind of a lab's nodes.
@@ -108,12 +107,12 @@ impl Backend {
     }
 }
 
-/// Whether the processors of the machines in this lab are emulated.
+/// Whether the CPUs of this lab's VMs are emulated.
 pub(super) fn is_emulated(directory: &Path) -> bool {
     directory.join(NO_KVM).exists() || !qemu::has_kvm()
 }
 
-/// The reason why this host cannot run machines, with the packages that cure it; `None` if it can.
+/// Why this host cannot run VMs, with the packages to install; `None` if it can.
 pub fn missing() -> Option<String> {
     let kernel = Kernel::find().err().map(|_| ("a kernel with its modules", "linux-image-cloud-amd64"));
     let emulator = qemu::missing().map(|_| (qemu::PROGRAM, "qemu-system-x86"));

@@ -10,9 +10,9 @@ use std::{
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 
-/// A live emulator answers at once.
+/// A live emulator responds immediately.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most bytes of its answers that are read.
+/// The maximum number of response bytes to read.
 const RESPONSE_MAX: u64 = 1 << 20;
 
 /// Sends one command to the emulator whose monitor is at `socket`.
@@ -35,7 +35,7 @@ pub(super) fn ask(socket: &Path, command: &str, arguments: &Value) -> Result<()>
     talk().with_context(|| format!("QEMU command {command} failed"))
 }
 
-/// Reads the answer; events may come before it.
+/// Reads the response; events may precede it.
 fn answer(lines: &mut impl Iterator<Item = std::io::Result<String>>) -> Result<()> {
     for line in lines {
         let output: Value = serde_json::from_str(&line?).context("the response is not JSON")?;

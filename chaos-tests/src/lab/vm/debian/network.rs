@@ -3,7 +3,7 @@
 //! The private network (`eth1`) is a bridge in a namespace of its own, together with a [`server`]. Nothing routes
 //! between it and the switch or this machine.
 //!
-//! The agent link (`eth2`) connects a node's case with its guest agent. Both ends are in namespaces of their own, so
+//! The agent link (`eth2`) connects a VM's supervisor to its guest agent. Both ends are in their own namespaces, so
 //! the node's firewall and routes neither see nor affect it.
 
 use std::{
