@@ -241,7 +241,7 @@ mod tests {
             &["n1=a", "n2=b!"],
             &expect![[r#"
                 sha256:bbbbbbbbbbbb, from node n2
-                managers have different images under the name app: n1 has sha256:aaaaaaaaaaaa, and n2 has sha256:bbbbbbbbbbbb, which is used because the command was run there"#]here"#]],
+                managers have different images under the name app: n1 has sha256:aaaaaaaaaaaa, and n2 has sha256:bbbbbbbbbbbb, which is used because the command was run there"#]],
         );
         case(lacks(), &["n1=a~", "n2=b!", "n3=b"], &expect!["sha256:bbbbbbbbbbbb, from node n2"]);
         case(

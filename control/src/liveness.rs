@@ -132,7 +132,7 @@ impl Heartbeats {
     /// although the first heartbeat of that session may still be in flight. For a suspect node, this is the same
     /// point as before it became suspect.
     fn last_contact(&self, node: &Node, now: Timestamp) -> Timestamp {
-        let (suspect_after, _) = self.patience(node.id);
+        let (suspect_after, _) = self.timeouts(node.id);
         // Rounded up, or the node would be ready again in the next reconcile pass.
         let suspect_after = u64::try_from(suspect_after.as_millis()).unwrap_or(u64::MAX).saturating_add(1);
         let ready_since = match node.status {
@@ -147,12 +147,12 @@ impl Heartbeats {
 
     /// Whether a node that is down sends heartbeats again.
     fn is_back(&self, node: &Node, now: Timestamp) -> bool {
-        self.last(node.id).is_some_and(|last| now.since(last) < self.patience(node.id).0)
+        self.last(node.id).is_some_and(|last| now.since(last) < self.timeouts(node.id).0)
     }
 
     /// The heartbeat timeouts after which a node is suspect and down. A node that is often late,
     /// because its machine is slow or loaded, gets more time.
-    pub fn patience(&self, node: NodeId) -> (Duration, Duration) {
+    pub fn timeouts(&self, node: NodeId) -> (Duration, Duration) {
         match self.nodes.get(&node) {
             Some(beat) => (
                 (beat.gap * 5 / 2).clamp(SUSPECT_AFTER, SUSPECT_MAX),
@@ -182,7 +182,7 @@ pub fn brake(state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Option<R
     rescheduling_pause_if(state, now, |node| match node.status {
         // A node that has come back in this reconcile pass is no longer missing.
         NodeStatus::Down => !heartbeats.is_back(node, now),
-        _ => now.since(heartbeats.last_contact(node, now)) >= heartbeats.patience(node.id).0,
+        _ => now.since(heartbeats.last_contact(node, now)) >= heartbeats.timeouts(node.id).0,
     })
 }
 
@@ -288,7 +288,7 @@ fn verdict(
     brake: Option<ReschedulingPause>,
 ) -> (NodeStatus, Option<Timestamp>) {
     let since = heartbeats.last_contact(node, now);
-    let (suspect_after, down_after) = heartbeats.patience(node.id);
+    let (suspect_after, down_after) = heartbeats.timeouts(node.id);
     let down_after = if node.description.restarting { down_after.max(RESTART_TIMEOUT) } else { down_after };
     let held = since.after(down_after.max(RESCHEDULING_PAUSE));
     let down_at = match brake {
@@ -332,27 +332,27 @@ mod tests {
     fn a_regular_node_is_given_the_least_time() {
         let mut heartbeats = Heartbeats::new(Timestamp(0));
         beats(&mut heartbeats, NodeId(1), 0, &[250; 20]);
-        assert_eq!(heartbeats.patience(NodeId(1)), (SUSPECT_AFTER, DOWN_AFTER));
+        assert_eq!(heartbeats.timeouts(NodeId(1)), (SUSPECT_AFTER, DOWN_AFTER));
     }
 
     #[test]
     fn an_irregular_node_is_given_more_and_loses_it_when_it_becomes_regular() {
         let mut heartbeats = Heartbeats::new(Timestamp(0));
         let at = beats(&mut heartbeats, NodeId(1), 0, &[250, 800, 900, 250]);
-        let (suspect, down) = heartbeats.patience(NodeId(1));
+        let (suspect, down) = heartbeats.timeouts(NodeId(1));
         assert!(
             suspect > Duration::from_millis(1_500) && down > Duration::from_secs(3),
             "{suspect:?} {down:?}"
         );
         beats(&mut heartbeats, NodeId(1), at, &[250; 20]);
-        assert_eq!(heartbeats.patience(NodeId(1)), (SUSPECT_AFTER, DOWN_AFTER));
+        assert_eq!(heartbeats.timeouts(NodeId(1)), (SUSPECT_AFTER, DOWN_AFTER));
     }
 
     #[test]
     fn an_outage_does_not_count_as_irregularity() {
         let mut heartbeats = Heartbeats::new(Timestamp(0));
         beats(&mut heartbeats, NodeId(1), 0, &[250, 60_000, 250]);
-        assert_eq!(heartbeats.patience(NodeId(1)), (SUSPECT_AFTER, DOWN_AFTER));
+        assert_eq!(heartbeats.timeouts(NodeId(1)), (SUSPECT_AFTER, DOWN_AFTER));
     }
 
     #[test]

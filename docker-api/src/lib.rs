@@ -24,6 +24,7 @@ mod filters;
 pub mod fuzz;
 mod images;
 mod limits;
+mod log_attributes;
 mod logs;
 mod long_list;
 mod lookup;

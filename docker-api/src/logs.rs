@@ -4,7 +4,6 @@ use crate::masked::masked;
 use crate::moment::moment;
 use crate::{Api, Call, Client, Failure, Reply, pb, services, streams, tasks};
 use bytes::Bytes;
-use rswarm_control::model::ContainerSpec;
 use rswarm_formats::short::rfc3339;
 use std::collections::BTreeMap;
 use std::io;
@@ -51,28 +50,13 @@ pub(crate) async fn read(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let (sink, pieces) = mpsc::channel(CHANNEL_CAPACITY);
     let log_details = with_details.then(|| LogDetails {
         client,
-        attributes: task.containers.first().map(attributes).unwrap_or_default(),
+        attributes: task.containers.first().map(crate::log_attributes::encode).unwrap_or_default(),
         cache: BTreeMap::new(),
     });
     let output =
         Output { stdout, stderr, with_times, is_terminal, log_details, partial_lines: BTreeMap::new() };
     tokio::spawn(output.copy(lines, sink));
     Ok(Reply::stream(streams::kind(is_terminal, call.version), pieces))
-}
-
-/// The labels and variables that the log options attach to each line, encoded as clients expect them with `details`.
-pub(crate) fn attributes(container: &ContainerSpec) -> String {
-    let encode = |text: &str| {
-        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte);
-        let encode =
-            |byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") };
-        text.bytes().map(encode).collect::<String>()
-    };
-    let pairs = container
-        .log_attributes()
-        .into_iter()
-        .map(|(name, value)| format!("{}={}", encode(name), encode(value)));
-    pairs.collect::<Vec<_>>().join(",")
 }
 
 /// The state of a log stream to a client.

@@ -16,6 +16,11 @@ pub(crate) fn memory_bytes() -> u64 {
     total(&read_to_string("/proc/meminfo").unwrap_or_default()).unwrap_or_default()
 }
 
+/// The contents of `/proc/PID/status`; empty if the process has exited.
+pub(crate) fn process_status(pid: u32) -> String {
+    read_to_string(format!("/proc/{pid}/status")).unwrap_or_default()
+}
+
 fn total(meminfo: &str) -> Option<u64> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;

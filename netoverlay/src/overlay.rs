@@ -206,7 +206,7 @@ impl fmt::Debug for Call {
             Self::Detach(..) => "detach",
             Self::Ended(..) => "ended",
             Self::Retire(..) => "retire",
-            Self::Repair(..) => "mend",
+            Self::Repair(..) => "repair",
             Self::Status(..) => "status",
             Self::Purge(..) => "purge",
         })

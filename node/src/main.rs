@@ -14,7 +14,7 @@ use rswarm::task_sockets::TaskSocket;
 use rswarm_bench as bench;
 use rswarm_chaos::command::{drill, lab, sim};
 use rswarm_cli::context::Context;
-use rswarm_cli::{run_in_context, run_with_daemon, run_without_daemon};
+use rswarm_cli::{run_with_daemon, run_without_daemon};
 use rswarm_demo::Demo;
 use rswarm_docker_api::{ReadState, TlsFiles, TlsPort};
 use rswarm_metrics::OtlpEndpoint;
@@ -77,7 +77,7 @@ fn main() -> ExitCode {
     let context = |socket| Context::of_process(socket, stale, Cli::command, rswarm::doctor::without_daemon);
     match command {
         Command::WithDaemon(command) => run_with_daemon(command, context(socket)),
-        Command::Ui(ui) => run_in_context(context(socket), false, async |cx| ui.run(cx).await),
+        Command::Ui(ui) => ui.run(context(socket)),
         Command::Lab(lab) => run_without_daemon(|out| lab.run(out)),
         Command::Drill(drill) => run_without_daemon(|out| drill.run(socket, out)),
         Command::Sim(sim) => run_without_daemon(|out| sim.run(out)),

@@ -83,7 +83,7 @@ impl Lab {
             delay.max(1).to_string(),
         );
         let process = self.spawn(&mut command);
-        let deadline = std::time::Instant::now() + room::PATIENCE;
+        let deadline = std::time::Instant::now() + room::TIMEOUT;
         loop {
             if let Some(response) =
                 tls::request(&self.room, &self.api_pem, ("localhost", port + 1), "/roots/0")

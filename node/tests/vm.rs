@@ -20,7 +20,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 /// An emulated CPU is slow.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// These claims take minutes, so they run only if they are named.
 const ON_REQUEST: [&str; 2] =
@@ -119,7 +119,7 @@ fn machine(command: &[&str]) -> Result<Machine, String> {
 fn tell(command: &str) -> Result<(), String> {
     let mut machine = machine(&["/bin/story", command])?;
     machine.programs.push((this()?, "story".into()));
-    let ran = machine.run(PATIENCE, |line| println!("  {line}")).map_err(words)?;
+    let ran = machine.run(TIMEOUT, |line| println!("  {line}")).map_err(words)?;
     if ran.code == 0 { Ok(()) } else { Err(format!("the story ended with {}", ran.code)) }
 }
 
@@ -134,7 +134,7 @@ fn words(error: anyhow::Error) -> String {
 /// `lab up --demo` succeeds only if the service has answered.
 fn demo() -> Result<(), String> {
     let machine = machine(&["/bin/rswarm", "lab", "up", "--nodes", "1", "--demo"])?;
-    let ran = machine.run(PATIENCE, |line| println!("  {line}")).map_err(words)?;
+    let ran = machine.run(TIMEOUT, |line| println!("  {line}")).map_err(words)?;
     if ran.code == 0 && ran.console.contains("serving at http://") {
         return Ok(());
     }

@@ -200,7 +200,7 @@ mod tests {
             ("bücher.test", "as DNS has it"),
             ("a.test/x*", "cannot contain `?`"),
             ("a.test//x", "write its path as /x"),
-            ("a.test/%zz", "its path is not valid"),
+            ("a.test/%zz", "the path is not valid"),
         ] {
             let error = rule(text).expect_err(text);
             assert!(error.contains(why), "{error}");

@@ -49,11 +49,12 @@ pub struct Ui {
 }
 
 impl Ui {
-    /// Runs the server until it is interrupted.
-    ///
-    /// # Errors
-    /// If the daemon is unreachable, or the port is in use.
-    pub async fn run(self, cx: &mut Context) -> Result<()> {
+    /// Serves the web UI until the command is interrupted, and returns the exit code.
+    pub fn run(self, cx: Context) -> std::process::ExitCode {
+        rswarm_cli::run_in_context(cx, false, async |cx| self.serve(cx).await)
+    }
+
+    async fn serve(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         Responses::check(&mut client).await?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));

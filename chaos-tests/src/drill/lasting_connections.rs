@@ -19,7 +19,7 @@ const COUNT: usize = 6;
 /// The delay between a response and the next request.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The response timeout. It is long because a temporary link failure must not close a connection.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval between checks for a stop request.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RESPONSE_MAX: usize = 64 << 10;
@@ -112,7 +112,7 @@ impl Connection {
         task: &mut Option<String>,
         heard: &mut dyn FnMut(),
     ) -> Result<()> {
-        let mut stream = inside.run(|| TcpStream::connect_timeout(&target, PATIENCE))??;
+        let mut stream = inside.run(|| TcpStream::connect_timeout(&target, TIMEOUT))??;
         stream.set_read_timeout(Some(POLL_INTERVAL))?;
         stream.set_nodelay(true)?;
         let goes_on = || {
@@ -147,7 +147,7 @@ fn answer(stream: &mut impl Read, goes_on: impl Fn() -> bool) -> Result<Option<S
                 if !goes_on() {
                     return Ok(None);
                 }
-                ensure!(started_at.elapsed() < PATIENCE, "no response within {} s", PATIENCE.as_secs());
+                ensure!(started_at.elapsed() < TIMEOUT, "no response within {} s", TIMEOUT.as_secs());
             }
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(error) => return Err(error).context("cannot read the response"),

@@ -225,13 +225,15 @@ impl Scene<'_> {
         let (zero, timeout) = (self.zero, load::REQUEST * site.pace);
         let rate = |default: u32| (default / site.pace).max(1);
         let (targets, published) = (self.aims.published.clone(), rate(self.load.published));
-        let published =
-            Stream::requests(zero, RequestPlan { targets, place: None, rate: published, patience: timeout });
+        let published = Stream::requests(
+            zero,
+            RequestPlan { targets, place: None, rate: published, time_limit: timeout },
+        );
         self.streams.insert("published port", published);
         if self.load.gateways > 0 {
             let (targets, rate) = (self.aims.gateways.clone(), rate(self.load.gateways));
             let gateways =
-                Stream::requests(zero, RequestPlan { targets, place: None, rate, patience: timeout });
+                Stream::requests(zero, RequestPlan { targets, place: None, rate, time_limit: timeout });
             self.streams.insert("gateways", gateways);
         }
         if inside {
@@ -240,7 +242,8 @@ impl Scene<'_> {
             self.connections = Some(LastingConnections::start(zero, &self.aims.probe, target));
             let targets = Arc::new(Mutex::new(vec![target]));
             let (place, rate) = (Some(self.aims.probe.clone()), rate(self.load.virtual_ip));
-            let virtual_ip = Stream::requests(zero, RequestPlan { targets, place, rate, patience: timeout });
+            let virtual_ip =
+                Stream::requests(zero, RequestPlan { targets, place, rate, time_limit: timeout });
             self.streams.insert("virtual IP", virtual_ip);
         }
         self.write_and_read()
@@ -328,7 +331,7 @@ impl Scene<'_> {
         let since = self.now();
         let harmed = (drill.act)(self);
         self.note("mending");
-        self.site.mend().context("cannot repair the lab")?;
+        self.site.repair().context("cannot repair the lab")?;
         harmed?;
         let started_at = Instant::now();
         self.site.whole(RECOVERY_TIMEOUT).context("after the repair")?;
@@ -355,12 +358,12 @@ impl Scene<'_> {
     fn count_cuts(&mut self, since: Duration, spared: &BTreeSet<&String>) -> Result<()> {
         let Some(talks) = &self.connections else { return Ok(()) };
         // Packets sent while a link was cut are retransmitted with exponential backoff.
-        let mended = self.now();
+        let repaired = self.now();
         self.site.until(
             "all long-lived connections resume or reconnect",
-            lasting_connections::PATIENCE * 2,
+            lasting_connections::TIMEOUT * 2,
             || {
-                ensure!(talks.all_responded(mended), "some have received no response");
+                ensure!(talks.all_responded(repaired), "some have received no response");
                 Ok(())
             },
         )?;
@@ -404,7 +407,7 @@ impl Scene<'_> {
     }
 
     fn clean_up(&mut self) -> Result<()> {
-        self.site.mend()?;
+        self.site.repair()?;
         self.site.whole(RECOVERY_TIMEOUT)?;
         self.remove(|_| false)?;
         let (site, manager) = (self.site, self.manager()?);

@@ -40,7 +40,7 @@ pub struct RequestPlan {
     /// Requests a second.
     pub rate: u32,
     /// The timeout of each request.
-    pub patience: Duration,
+    pub time_limit: Duration,
 }
 
 impl RequestPlan {
@@ -106,7 +106,7 @@ impl RequestPlan {
                     continue;
                 }
                 open.set(open.get() + 1);
-                let (account, open, timeout) = (account.clone(), open.clone(), self.patience);
+                let (account, open, timeout) = (account.clone(), open.clone(), self.time_limit);
                 tokio::task::spawn_local(async move {
                     one(zero, target, timeout, &account).await;
                     open.set(open.get() - 1);
@@ -121,7 +121,7 @@ impl RequestPlan {
 }
 
 /// Makes one request, and records its result.
-async fn one(zero: Instant, target: SocketAddr, patience: Duration, account: &Arc<Account>) {
+async fn one(zero: Instant, target: SocketAddr, time_limit: Duration, account: &Arc<Account>) {
     let at = zero.elapsed();
     let _open = account.open(at);
     let (mut opened, mut port) = (None, 0);
@@ -146,9 +146,9 @@ async fn one(zero: Instant, target: SocketAddr, patience: Duration, account: &Ar
         );
         anyhow::Ok(())
     };
-    let answer = match timeout(patience, answer).await {
+    let answer = match timeout(time_limit, answer).await {
         Ok(answer) => answer.map_err(|error| format!("{error:#}")),
-        Err(_) => Err(format!("no response within {} s", patience.as_secs())),
+        Err(_) => Err(format!("no response within {} s", time_limit.as_secs())),
     };
     let took = zero.elapsed() - at;
     let why = answer.err().map(|why| if opened.is_some() { why } else { format!("not connected: {why}") });
@@ -178,7 +178,7 @@ mod tests {
             targets: Arc::new(Mutex::new(vec![listener.local_addr().unwrap()])),
             place: None,
             rate,
-            patience: Duration::from_secs(3),
+            time_limit: Duration::from_secs(3),
         };
         let mut stream = Stream::requests(Instant::now(), aim(&silent, 100));
         let served = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -262,7 +262,7 @@ impl Site<'_> {
     }
 
     /// Undoes all faults of the lab: links, clocks, disks, frozen nodes, power, daemons.
-    pub fn mend(&self) -> Result<()> {
+    pub fn repair(&self) -> Result<()> {
         let Ground::Lab(lab) = self.ground else { return Ok(()) };
         lab.heal()?;
         let nodes = lab.status()?.nodes;

@@ -110,7 +110,7 @@ fn kill(scene: &mut Scene<'_>, node: &str, victim: Victim) -> Result<()> {
         lab.daemon_kill(node)?;
     }
     sleep(Duration::from_secs(4 * scene.chance(2) as u64));
-    scene.site.mend()?;
+    scene.site.repair()?;
     scene.site.whole(TIMEOUT)
 }
 

@@ -268,7 +268,7 @@ enum Event {
     /// A fault happens.
     Storm,
     /// A fault of the network ends.
-    Mend { cut: u64 },
+    RepairNetwork { cut: u64 },
     /// A machine that has left is switched off when it is empty.
     Gone { m: M },
     /// A machine that is shutting down checks whether its tasks have stopped.
@@ -505,9 +505,9 @@ impl World {
             Event::User => self.doing(Self::user),
             Event::Ask { request } => self.ask(request),
             Event::Storm => self.doing(Self::storm),
-            Event::Mend { cut } => {
+            Event::RepairNetwork { cut } => {
                 if self.cuts.remove(&cut).is_some() {
-                    self.note(|| format!("the network is mended (#{cut})"));
+                    self.note(|| format!("the network is repaired (#{cut})"));
                 }
             }
             Event::Gone { m } => self.gone(m),

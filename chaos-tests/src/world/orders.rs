@@ -113,9 +113,9 @@ impl World {
             Ok(Taken::Wrote(changes, next)) => {
                 self.propose(m, Proposal { changes, at }, Ticket::Order { host, next });
             }
-            Err(setback) => {
-                self.note(|| format!("the order for {host} fails: {}", setback.words));
-                self.follow(m, term, host, Some(Step::Fail(setback)));
+            Err(failure) => {
+                self.note(|| format!("the order for {host} fails: {}", failure.words));
+                self.follow(m, term, host, Some(Step::Fail(failure)));
             }
         }
     }
@@ -233,8 +233,8 @@ impl World {
                 let expires_at = Timestamp(certificate.valid.end * 1_000);
                 Taken::Wrote(vec![known.issue(secret, expires_at, renew_at, at).change()], None)
             }
-            Step::Fail(setback) => {
-                Taken::Wrote(vec![known.fail(&setback, at).at_level(state.level()).change()], None)
+            Step::Fail(failure) => {
+                Taken::Wrote(vec![known.fail(&failure, at).at_level(state.level()).change()], None)
             }
             Step::Forget => match known.secret.filter(|secret| state.content(*secret).is_some()) {
                 Some(secret) => {

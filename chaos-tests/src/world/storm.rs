@@ -174,7 +174,7 @@ impl World {
         self.cuts.insert(number, links);
         let wait =
             if self.rng.percent(50) { self.rng.between(100, 3_000) } else { self.rng.between(3_000, 25_000) };
-        self.after(wait, Event::Mend { cut: number });
+        self.after(wait, Event::RepairNetwork { cut: number });
     }
 
     /// Ends all faults.

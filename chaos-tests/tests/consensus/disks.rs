@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The time limit of every step.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs a story with three managers whose disks are equal.
 fn story<F: Future<Output = ()>>(tell: impl FnOnce(Story) -> F + Send + 'static) {
@@ -71,7 +71,7 @@ impl Story {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(PATIENCE, found).await.expect("somebody leads")
+        timeout(TIMEOUT, found).await.expect("somebody leads")
     }
 
     fn term(&self) -> u64 {
@@ -81,7 +81,7 @@ impl Story {
     async fn all_have_it(&self) {
         let last = self.log(self.leader().await).status().last_log;
         for (log, _) in self.world.logs().into_values() {
-            log.wait(PATIENCE, |status| status.applied >= last).await.expect("it catches up");
+            log.wait(TIMEOUT, |status| status.applied >= last).await.expect("it catches up");
         }
     }
 

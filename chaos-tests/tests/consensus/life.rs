@@ -14,7 +14,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const WRITES: u64 = 20;
 
 /// Lets the process end at `point`.
@@ -88,7 +88,7 @@ async fn lead(dir: &Path, count: u64) -> Result<ClusterEpoch, String> {
     let log = Log::open(config(dir), registers, network.transport(RaftId(1))).await;
     let log = log.map_err(|error| format!("it does not start: {error}"))?;
     drop(log.bootstrap(member(1)).await);
-    let led = log.wait(PATIENCE, |status| status.is_leader()).await.ok_or("it does not lead alone")?;
+    let led = log.wait(TIMEOUT, |status| status.is_leader()).await.ok_or("it does not lead alone")?;
     log.read_index().await.map_err(|error| format!("it cannot be read: {error}"))?;
     let known = view.get(0);
     if known != 0 && known != count {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// The time limit of every step.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Lets the power fail at `point`.
 ///
@@ -80,7 +80,7 @@ impl Story {
     /// Writes one value after the other, until the power fails.
     async fn write(&mut self, count: u64) {
         for _ in 0..count {
-            let wrote = timeout(PATIENCE, self.write_one()).await.is_ok();
+            let wrote = timeout(TIMEOUT, self.write_one()).await.is_ok();
             if self.struck.get() || !wrote {
                 return;
             }
@@ -150,7 +150,7 @@ impl Story {
         let id = self.newcomer;
         self.world.boot(id).await;
         let Some((log, _)) = self.world.leader().and_then(|id| self.world.logs().remove(&id)) else { return };
-        let added = log.add(member(id), MemberRole::Voter, PATIENCE).await.is_ok();
+        let added = log.add(member(id), MemberRole::Voter, TIMEOUT).await.is_ok();
         self.write(10).await;
         if added && !self.struck.get() && log.remove(RaftId(id)).await.is_ok() {
             self.world.crash(id, false).await;
@@ -164,7 +164,7 @@ impl Story {
         let (log, _) = self.world.logs().remove(&leader).expect("it runs");
         let other = leader % 3 + 1;
         for as_what in [MemberRole::Learner, MemberRole::Voter] {
-            if self.struck.get() || log.add(member(other), as_what, PATIENCE).await.is_err() {
+            if self.struck.get() || log.add(member(other), as_what, TIMEOUT).await.is_err() {
                 return;
             }
         }
@@ -202,7 +202,7 @@ impl Story {
         self.world.boot(id).await;
         let leader = self.world.leader().and_then(|id| self.world.logs().remove(&id));
         if let Some((log, _)) = leader {
-            drop(log.add(member(id), MemberRole::Voter, PATIENCE).await);
+            drop(log.add(member(id), MemberRole::Voter, TIMEOUT).await);
         }
         self.write(10).await;
     }
@@ -219,7 +219,7 @@ impl Story {
         }
         self.struck.set(false);
         let (acknowledged, tried) = (self.acknowledged, self.tried);
-        let back = timeout(PATIENCE, async {
+        let back = timeout(TIMEOUT, async {
             loop {
                 for (log, view) in self.world.logs().into_values() {
                     if log.read_index().await.is_ok() {
@@ -244,10 +244,10 @@ impl Story {
     async fn agree(&self) -> Result<(), String> {
         let logs = self.world.logs();
         let leader = self.world.leader().ok_or("nobody leads")?;
-        let whole = logs[&leader].0.wait(PATIENCE, |status| !status.joint).await;
+        let whole = logs[&leader].0.wait(TIMEOUT, |status| !status.joint).await;
         let status = whole.ok_or("a change of voters is left half done")?;
         for (id, (log, view)) in logs.iter().filter(|(id, _)| status.member(RaftId(**id)).is_some()) {
-            let read = timeout(PATIENCE, log.read_index()).await;
+            let read = timeout(TIMEOUT, log.read_index()).await;
             read.map_err(|_| format!("{id} does not catch up"))?.map_err(|error| format!("{id}: {error}"))?;
             if view.all() != logs[&leader].1.all() {
                 return Err(format!("{id} and {leader} differ"));

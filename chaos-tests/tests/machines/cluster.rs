@@ -25,7 +25,7 @@ static TURN: Mutex<()> = Mutex::new(());
 const LOG_LINES: usize = 40;
 
 /// The factor by which a shared machine may be slower.
-const PATIENCE: u64 = 3;
+const TIMEOUT: u64 = 3;
 
 /// The shortest and the longest pause between checks of a condition.
 const LOOK: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(100)];
@@ -326,7 +326,7 @@ pub fn told(tasks: &[Task]) -> String {
 /// is scaled up to allow for a busy one. On timeout, the error includes the last failure.
 pub fn eventually(what: &str, seconds: u64, mut condition: impl FnMut() -> Result<bool>) -> Result<Duration> {
     let began = Instant::now();
-    let bound = Duration::from_secs(seconds * PATIENCE);
+    let bound = Duration::from_secs(seconds * TIMEOUT);
     loop {
         let asked = Instant::now();
         let why = match condition() {

@@ -139,8 +139,8 @@ fn an_update_waits_for_health_and_says_how_it_ended() {
 
         // A new task that may still become healthy fails by the deadline.
         let served = while_asked(address, 8080, || {
-            let patience = ["--health-start-period", "1h", "--update-progress-deadline", "8s"];
-            let ran = update(&[&["--args", "--unhealthy", "--force"][..], &patience].concat())?;
+            let deadline_flags = ["--health-start-period", "1h", "--update-progress-deadline", "8s"];
+            let ran = update(&[&["--args", "--unhealthy", "--force"][..], &deadline_flags].concat())?;
             ensure!(ran.code == 6, "{} with {}: {}", ran.command, ran.code, ran.stderr);
             ensure!(ran.stderr.contains("health: starting"), "{}", ran.stderr);
             Ok(())

@@ -211,7 +211,7 @@ mod tests {
         .assert_eq(usage_lines);
         let node = samples::node("n2", 2);
         let text = pretty(&node, None, &[], &usages).expect("it renders");
-        assert!(text.contains("In Use:\n Trouble:\t\tit is down\n"), "{text}");
+        assert!(text.contains("In Use:\n Error:\t\t\tit is down\n"), "{text}");
         let json = view::node::node(&node, None, &[], Some(&usages)).to_json();
         assert!(json.contains(r#""Usage":{"Trouble":"it is down"}"#), "{json}");
         let json = view::node::node(&samples::node("n1", 1), None, &[], Some(&usages)).to_json();

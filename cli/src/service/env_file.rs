@@ -85,8 +85,8 @@ mod tests {
         for (text, expected) in [
             (&b"A=1\nexport B=2"[..], "line 2: variable name `export B` contains whitespace"),
             (b"B =2", "line 1: variable name `B ` contains whitespace"),
-            (b"\n=2", "line 2: a variable is written NAME=VALUE"),
-            (b"A=\xff", "line 1: it is not UTF-8"),
+            (b"\n=2", "line 2: expected NAME=VALUE"),
+            (b"A=\xff", "line 1: invalid UTF-8"),
             (long.as_bytes(), "line 2 is longer than 64 KiB"),
         ] {
             let error = read(text).expect_err("no variable");

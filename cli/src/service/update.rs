@@ -380,7 +380,7 @@ mod tests {
         assert_eq!(change(&added), Ok(both));
         assert_eq!(change(&["--allow-from-rm", "api:80/tcp"]), Ok(vec!["probe".to_owned()]));
         let error = change(&["--allow-from-rm", "probe:1"]).expect_err("it is not on the list");
-        assert_eq!(error, "--allow-from-rm names probe:1/tcp, which is not allowed");
+        assert_eq!(error, "--allow-from-rm: probe:1/tcp is not in the allow list");
         assert_eq!(change(&["--allow-from-rm", "probe"]), Ok(vec![]));
     }
 
@@ -407,7 +407,7 @@ mod tests {
         assert!(updated(&["--publish-rm", "80"]).expect("it applies").endpoint.ports.is_empty());
         for (named, told) in [("80/udp", "80/udp"), ("8080", "8080/tcp"), ("8081:80", "8081:80/tcp")] {
             let error = updated(&["--publish-rm", named]).expect_err("only 8080:80/tcp is published");
-            assert_eq!(error, format!("--publish-rm names {told}, which is not published"));
+            assert_eq!(error, format!("--publish-rm: port {told} is not published"));
         }
     }
 }

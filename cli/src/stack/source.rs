@@ -444,7 +444,7 @@ mod tests {
         }
         let source = opened(cwd.path(), &[]);
         assert_eq!(source.notes.len(), 1);
-        assert!(source.notes[0].starts_with(".env:2: a `$` begins"), "{:?}", source.notes);
+        assert!(source.notes[0].starts_with(".env:2: `$` refers to an unset variable"), "{:?}", source.notes);
     }
 
     #[test]

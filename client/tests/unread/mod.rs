@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// Enough streams to fill a connection's default flow-control window.
 const UNREAD: usize = 8;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A server that streams large events: either four, or as many as the client reads.
 struct Events;
@@ -59,7 +59,7 @@ pub async fn check<F: Future<Output = EventLogClient<Channel>>>(connect: impl Fn
             while stream.message().await.expect("the stream goes on").is_some() {}
         }
     };
-    tokio::time::timeout(PATIENCE, others).await.expect("other calls are answered");
+    tokio::time::timeout(TIMEOUT, others).await.expect("other calls are answered");
     drop(unread);
     server.abort();
 }

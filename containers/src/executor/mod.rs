@@ -75,6 +75,8 @@ const CODE_LOST: i32 = 255;
 /// message from [`ending`].
 pub const LOST: &str = "the container's shim is gone, and with it how the container ended";
 pub use rswarm_control::worker::OUT_OF_MEMORY;
+/// The label with the name of a container's task, such as `web.1`.
+pub const NAME_LABEL: &str = "rswarm.task";
 
 /// The settings of an executor.
 #[derive(Clone, Debug)]

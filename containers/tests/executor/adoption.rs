@@ -1,6 +1,6 @@
 //! Tests of containers whose daemon or shim is killed.
 
-use super::bench::{Bench, Claim, PATIENCE, claims, config, inside_words, signal, until};
+use super::bench::{Bench, Claim, TIMEOUT, claims, config, inside_words, signal, until};
 use rswarm_containers::executor::{ContainerRequest, Event, Executor, State};
 use std::fs::{self, File};
 use std::io::BufRead;
@@ -57,7 +57,7 @@ fn a_container_survives_its_starter_and_is_adopted(bench: &mut Bench) {
     assert_eq!(bench.executor.inspect("orphan").unwrap().labels["task"], "t1");
     bench.until_said("orphan", "ready");
     let mut events = bench.executor.events();
-    let exit = bench.wait(bench.executor.stop("orphan", PATIENCE)).unwrap().unwrap();
+    let exit = bench.wait(bench.executor.stop("orphan", TIMEOUT)).unwrap().unwrap();
     assert_eq!(exit.code, 7);
     assert_eq!(bench.wait(events.next()), Some(Event::Exited { id: "orphan".into(), exit }));
 }
@@ -85,7 +85,7 @@ fn a_container_dies_with_its_shim_and_is_known_to_be_lost(bench: &mut Bench) {
             // The old executor's tasks stop with its runtime, so only the new executor sees what happened.
             let fresh =
                 tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-            std::mem::replace(&mut bench.runtime, fresh).shutdown_timeout(PATIENCE);
+            std::mem::replace(&mut bench.runtime, fresh).shutdown_timeout(TIMEOUT);
         }
         signal(running.shim_pid, 9);
         if rebooted {

@@ -17,7 +17,7 @@ macro_rules! claims {
 pub(crate) use claims;
 
 /// The timeout for a test case.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The configuration of an executor with these directories and this parent cgroup.
 pub fn config(root: impl Into<PathBuf>, run: impl Into<PathBuf>, cgroup: &str) -> Config {
@@ -65,7 +65,7 @@ impl Bench {
 
     pub fn wait<T>(&self, future: impl Future<Output = T>) -> T {
         self.runtime
-            .block_on(async { tokio::time::timeout(PATIENCE, future).await })
+            .block_on(async { tokio::time::timeout(TIMEOUT, future).await })
             .expect("it takes too long")
     }
 
@@ -159,7 +159,7 @@ impl Bench {
     pub fn time_to_begin(&self, id: &str) -> Duration {
         let begun = Instant::now();
         let probe = Probe::Exec { args: inside_words(&["exit", "0"]) };
-        let well = self.wait(self.executor.probe(id, &probe, PATIENCE));
+        let well = self.wait(self.executor.probe(id, &probe, TIMEOUT));
         assert!(well.healthy, "{well:?}");
         Duration::from_millis(50 + 10 * begun.elapsed().as_millis() as u64)
     }
@@ -214,9 +214,9 @@ pub fn signal(pid: i32, number: i32) {
 }
 
 pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !holds() {
-        assert!(Instant::now() < deadline, "not within {PATIENCE:?}: {what}");
+        assert!(Instant::now() < deadline, "not within {TIMEOUT:?}: {what}");
         std::thread::sleep(Duration::from_millis(2));
     }
 }

@@ -1,6 +1,6 @@
 //! Tests of exec processes and probes in a running container.
 
-use super::bench::{Bench, Claim, PATIENCE, claims, inside_words, processes, until};
+use super::bench::{Bench, Claim, TIMEOUT, claims, inside_words, processes, until};
 use rswarm_containers::executor::{Error, Exec, Probe, State, WindowSize};
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -73,7 +73,7 @@ fn a_probe_tells_healthy_containers_from_unhealthy_ones(bench: &mut Bench) {
     let id = bench.begin(&["hang"]);
     let probe = |words: &[&str]| {
         let probe = Probe::Exec { args: inside_words(words) };
-        bench.wait(bench.executor.probe(&id, &probe, PATIENCE))
+        bench.wait(bench.executor.probe(&id, &probe, TIMEOUT))
     };
     let well = probe(&["speak"]);
     assert!(well.healthy && well.output.starts_with("one\nwrong\ntwo\nxxx"), "{well:?}");
@@ -84,12 +84,12 @@ fn a_probe_tells_healthy_containers_from_unhealthy_ones(bench: &mut Bench) {
         rswarm_containers::executor::ProbeOutcome { healthy: false, output: "exit code 3".into() }
     );
     let missing = Probe::Exec { args: vec!["/nothing".into()] };
-    let ill = bench.wait(bench.executor.probe(&id, &missing, PATIENCE));
+    let ill = bench.wait(bench.executor.probe(&id, &missing, TIMEOUT));
     assert!(!ill.healthy && ill.output.contains("no such file"), "{ill:?}");
     bench.wait(bench.executor.stop(&id, Duration::ZERO)).unwrap();
     let ended = probe(&["exit", "0"]);
     assert!(!ended.healthy && ended.output.contains("is not running"), "{ended:?}");
-    let unknown = bench.wait(bench.executor.probe("nobody", &missing, PATIENCE));
+    let unknown = bench.wait(bench.executor.probe("nobody", &missing, TIMEOUT));
     assert!(!unknown.healthy && unknown.output.contains("no such container: nobody"), "{unknown:?}");
 }
 
@@ -117,13 +117,13 @@ fn a_probe_that_hangs_is_killed_with_its_children(bench: &mut Bench) {
     alone(bench);
     // A probe that exits normally leaves no process behind either.
     let probe = Probe::Exec { args: inside_words(&["brood", "leave"]) };
-    let well = bench.wait(bench.executor.probe(&id, &probe, PATIENCE));
+    let well = bench.wait(bench.executor.probe(&id, &probe, TIMEOUT));
     assert!(well.healthy, "{well:?}");
     alone(bench);
     // Nor does a probe whose caller stops waiting.
     let probe = Probe::Exec { args: inside_words(&["brood", "hang"]) };
     bench.wait(async {
-        let mut probing = std::pin::pin!(bench.executor.probe(&id, &probe, PATIENCE));
+        let mut probing = std::pin::pin!(bench.executor.probe(&id, &probe, TIMEOUT));
         let hatched = async {
             while !processes().iter().any(|line| line.contains("brood")) {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -144,7 +144,7 @@ fn a_port_is_probed_inside_the_containers_network(bench: &mut Bench) {
     request.profile.cap_add = vec!["NET_ADMIN".into()];
     let id = bench.start(request).unwrap();
     bench.until_said(&id, "serving");
-    let probe = |probe: Probe| bench.wait(bench.executor.probe(&id, &probe, PATIENCE));
+    let probe = |probe: Probe| bench.wait(bench.executor.probe(&id, &probe, TIMEOUT));
     let http = |path: &str| probe(Probe::Http { port: 80, path: path.into() });
     let well = http("/fine?really");
     assert!(well.healthy && well.output == "HTTP 200 OK\nGET /fine?really", "{well:?}");
@@ -260,7 +260,7 @@ fn a_paused_container_stands_still_and_can_be_stopped(bench: &mut Bench) {
     until("it goes on", || used() > before);
     // A paused container receives its stop signal, and can be killed.
     pause(&obedient).unwrap();
-    let exit = bench.wait(bench.executor.stop(&obedient, PATIENCE)).unwrap().unwrap();
+    let exit = bench.wait(bench.executor.stop(&obedient, TIMEOUT)).unwrap().unwrap();
     assert_eq!(exit.code, 7);
     pause(&burning).unwrap();
     bench.wait(bench.executor.remove(&burning)).unwrap();

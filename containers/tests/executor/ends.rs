@@ -1,6 +1,6 @@
 //! Tests of how containers exit, and how that is reported.
 
-use super::bench::{Bench, Claim, PATIENCE, claims, signal, until};
+use super::bench::{Bench, Claim, TIMEOUT, claims, signal, until};
 use rswarm_containers::executor::{ContainerRequest, State};
 use std::fs;
 use std::time::{Duration, Instant};
@@ -32,9 +32,9 @@ fn a_willing_program_ends_within_its_grace(bench: &mut Bench) {
     let id = bench.begin(&["obey"]);
     bench.until_said(&id, "ready");
     let begun = Instant::now();
-    let exit = bench.wait(bench.executor.stop(&id, PATIENCE)).unwrap().unwrap();
+    let exit = bench.wait(bench.executor.stop(&id, TIMEOUT)).unwrap().unwrap();
     assert_eq!((exit.code, exit.signal), (7, None));
-    assert!(begun.elapsed() < PATIENCE / 2);
+    assert!(begun.elapsed() < TIMEOUT / 2);
 }
 
 /// For example, systemd uses `SIGRTMIN+3` as its stop signal.
@@ -43,7 +43,7 @@ fn a_real_time_signal_can_stop_a_container(bench: &mut Bench) {
     request.stop_signal = 37;
     let id = bench.start(request).unwrap();
     bench.until_said(&id, "ready");
-    assert_eq!(bench.wait(bench.executor.stop(&id, PATIENCE)).unwrap().unwrap().code, 7);
+    assert_eq!(bench.wait(bench.executor.stop(&id, TIMEOUT)).unwrap().unwrap().code, 7);
 }
 
 pub fn an_unwilling_program_is_killed_after_its_grace(bench: &mut Bench) {

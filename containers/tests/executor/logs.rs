@@ -1,6 +1,6 @@
 //! Tests of the output of containers, and of its storage.
 
-use super::bench::{Bench, Claim, PATIENCE, claims, until};
+use super::bench::{Bench, Claim, TIMEOUT, claims, until};
 use rswarm_containers::executor::{
     Config, Error, Executor, LogDriver, LogEntry, LogOptions, LogQuery, LogStream,
 };
@@ -154,7 +154,7 @@ fn a_log_may_be_kept_nowhere_or_in_the_journal(bench: &mut Bench) {
     // The test stands in for journald.
     let made = ["/run/systemd", "/run/systemd/journal"].map(|path| (path, fs::create_dir(path).is_ok()));
     let journal = std::os::unix::net::UnixDatagram::bind(socket).unwrap();
-    journal.set_read_timeout(Some(PATIENCE)).unwrap();
+    journal.set_read_timeout(Some(TIMEOUT)).unwrap();
     let held = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         let id = bench.start(request).unwrap();
         let mut entries = Vec::new();

@@ -17,7 +17,7 @@ mod starts;
 mod streams;
 mod users;
 
-use bench::{Bench, Claim, PATIENCE, claims};
+use bench::{Bench, Claim, TIMEOUT, claims};
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -122,7 +122,7 @@ fn all_this_holds_on_another_kernel_with_a_unified_hierarchy(_: &mut Bench) {
         disk: keeps_quotas.then_some(disk),
         is_networked: false,
     };
-    let ran = machine.run(15 * PATIENCE, |line| println!("  {line}")).unwrap();
+    let ran = machine.run(15 * TIMEOUT, |line| println!("  {line}")).unwrap();
     assert_eq!(ran.code, 0, "claims do not hold there");
     assert!(ran.console.contains("test limits_are_seen_from_inside ... ok"), "they were looked at");
     assert_eq!(

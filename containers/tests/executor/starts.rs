@@ -1,6 +1,6 @@
 //! Tests of starts, of failed starts, and of repeated calls.
 
-use super::bench::{Bench, Claim, PATIENCE, claims};
+use super::bench::{Bench, Claim, TIMEOUT, claims};
 use rswarm_containers::executor::{ContainerRequest, Error, Event, Mount, State};
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -129,7 +129,7 @@ fn an_init_reaps_and_passes_signals_on(bench: &mut Bench) {
     let id = bench.start(request).unwrap();
     bench.until_said(&id, "ready");
     assert!(bench.output(&id).contains("my parent is rswarm-init, none is dead"), "{}", bench.output(&id));
-    let exit = bench.wait(bench.executor.stop(&id, PATIENCE)).unwrap().unwrap();
+    let exit = bench.wait(bench.executor.stop(&id, TIMEOUT)).unwrap().unwrap();
     assert_eq!((exit.code, exit.signal), (7, None));
     // PID 1 has no more privileges than the main process, and does not reveal host paths.
     let mut request = bench.request(&["hang"]);

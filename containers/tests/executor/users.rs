@@ -1,7 +1,7 @@
 //! Tests of containers with a user namespace: root in the container has no privileges on the host, and files on disk
 //! keep their container IDs.
 
-use super::bench::{Bench, Claim, PATIENCE, claims, inside_words};
+use super::bench::{Bench, Claim, TIMEOUT, claims, inside_words};
 use rswarm_containers::executor::{Error, Exec, Mount, State};
 use rswarm_containers::files;
 use rswarm_control::model::{Seccomp, Userns};
@@ -200,7 +200,7 @@ fn the_default_profile_holds_for_users_of_its_own(bench: &mut Bench) {
     (request.profile.userns, request.init) = (Userns::Auto, true);
     let id = bench.start(request).unwrap();
     bench.until_said(&id, "ready");
-    assert_eq!(bench.wait(bench.executor.stop(&id, PATIENCE)).unwrap().unwrap().code, 7);
+    assert_eq!(bench.wait(bench.executor.stop(&id, TIMEOUT)).unwrap().unwrap().code, 7);
     let mut request = bench.request(&["terminal"]);
     (request.profile.userns, request.tty, request.user) = (Userns::Auto, true, "web".into());
     let id = bench.start(request).unwrap();

@@ -98,7 +98,7 @@ fn pools_that_cannot_work_are_rejected() {
         ("127.0.0.0/8", "reserved"),
         ("169.254.0.0/16", "reserved"),
         ("0.0.0.0/0", "reserved"),
-        ("10.9.0.0/28", "cannot be cut"),
+        ("10.9.0.0/28", "cannot be split"),
         ("172.20.0.0/16", "route 172.16.0.0/12"),
     ] {
         let result = set_pools(&mut testbed, &[pool]);

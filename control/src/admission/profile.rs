@@ -290,7 +290,7 @@ mod tests {
         let create = Request::CreateService { spec: mail, networks: Vec::new() };
         testbed.alter(bootstrap_node, |node| node.description.level = 5);
         testbed.tick();
-        assert!(testbed.words(&create).contains("(level 5, and they need 6)"));
+        assert!(testbed.words(&create).contains("(feature level 5, required: 6)"));
         testbed.alter(bootstrap_node, |node| node.description.level = 6);
         testbed.tick();
         assert_eq!(testbed.words(&create), "done");

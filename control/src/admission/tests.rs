@@ -221,7 +221,7 @@ fn objects_are_found_by_id_by_its_beginning_and_by_name() {
     let message = |text| find_service(&testbed.state, text).expect_err(text).to_string();
     assert_eq!(message("wbe"), "no such service: wbe; did you mean `web`?");
     assert_eq!(message("database"), "no such service: database");
-    assert!(message("").starts_with("which service?"));
+    assert!(message("").starts_with("no service specified"));
 }
 
 #[test]

@@ -310,7 +310,7 @@ fn failures_are_shown_at_once_without_a_certificate_and_after_days_with_one() {
     };
     let now = testbed.now;
     record(&mut testbed, "a.test", |known| known.fail(&error, now));
-    assert_eq!(told(&testbed), ["a.test has no certificate: no address; the next attempt is in 2 min"]);
+    assert_eq!(told(&testbed), ["a.test has no certificate: no address; retrying in 2 min"]);
     let (expires_at, renew_at) = (now.after(9 * DAY), now);
     let (id, _) = secret(&mut testbed, Default::default());
     record(&mut testbed, "a.test", |known| known.issue(id, expires_at, renew_at, now));
@@ -320,7 +320,8 @@ fn failures_are_shown_at_once_without_a_certificate_and_after_days_with_one() {
     testbed.pass(3 * DAY);
     let now = testbed.now;
     record(&mut testbed, "a.test", |known| known.fail(&error, now));
-    let said = "the certificate of a.test ends in 6 days, and cannot be renewed: no address; the next attempt is in 4 min";
+    let said =
+        "the certificate for a.test expires in 6 days and cannot be renewed: no address; retrying in 4 min";
     assert_eq!(told(&testbed), [said]);
     let new: Vec<_> = testbed.state.events().skip(events).collect();
     assert_eq!(new.len(), 1);

@@ -58,7 +58,7 @@ mod tests {
         testbed.tick();
         let create = |spec| Request::CreateService { spec, networks: Vec::new() };
         let told = |spec| warnings(&testbed.state, &create(spec), testbed.now);
-        assert_eq!(told(with_data("backup")), ["service db writes to volume data as well"]);
+        assert_eq!(told(with_data("backup")), ["service db also writes to volume data"]);
         assert_eq!(told(spec("web", 1)), [""; 0]);
         assert_eq!(told(with_data("db")), [""; 0], "the name is taken");
         assert!(testbed.state.service_named("backup").is_none(), "nothing has changed");

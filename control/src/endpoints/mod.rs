@@ -381,7 +381,7 @@ mod tests {
             called(&mut testbed, &["www.example.com", "db"]),
             ("done".into(), "db www.example.com".into())
         );
-        assert!(called(&mut testbed, &["a..b"]).0.contains("an alias's name `` is not allowed"));
+        assert!(called(&mut testbed, &["a..b"]).0.contains("alias name `` is not allowed"));
         assert_eq!(called(&mut testbed, &[]), ("done".into(), String::new()));
         assert_eq!(testbed.tasks(service), tasks);
     }

@@ -1,6 +1,6 @@
 //! All tests, scenarios and files that `docs/swarm-behaviours.md` mentions exist.
 
-use crate::words::sources;
+use crate::vocabulary::sources;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;

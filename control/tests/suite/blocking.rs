@@ -9,7 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-const SOURCES: [&str; 5] = ["containers/src", "docker-api/src", "gateway/src", "node/daemon/src", "node/src"];
+const SOURCES: [&str; 7] = [
+    "containers/src",
+    "docker-api/src",
+    "gateway/src",
+    "metrics/src",
+    "system/src",
+    "node/daemon/src",
+    "node/src",
+];
 
 /// Calls that block, as `qualifier::name`, `qualifier::` for all of a module, or `.name` for a method.
 const BLOCKING: &str = "fs:: File::open File::create File::create_new File::options OpenOptions::new thread::sleep \
@@ -19,7 +27,7 @@ const BLOCKING: &str = "fs:: File::open File::create File::create_new File::opti
 const HARMLESS: &str = "major minor fstat flock memfd_create fcntl_add_seals";
 /// Functions whose arguments run on another thread.
 const OFFLOADING: &str =
-    "::spawn_blocking .spawn_blocking ::blocking .blocking .run host_path::run thread::spawn";
+    "::spawn_blocking .spawn_blocking ::blocking .blocking .run host_path::run ::walk_tree thread::spawn";
 
 /// The functions that may block in async code, by file, with the reason why none of their paths can hang.
 const ALLOWED: &[(&str, &[(&str, &str)])] = &[
@@ -28,7 +36,7 @@ const ALLOWED: &[(&str, &[(&str, &str)])] = &[
         &[
             ("containers/src/executor/probe.rs", "output_pipe"),
             ("containers/src/host_path/mount_table.rs", "shared_mounts"),
-            ("docker-api/src/machine.rs", "cgroup_version"),
+            ("docker-api/src/machine.rs", "cgroup_version process_status"),
             ("node/daemon/src/agent/enter.rs", "pipes"),
             ("node/daemon/src/doctor/cgroups.rs", "missing_at"),
             ("node/daemon/src/doctor/kernel.rs", "is_initial_user_namespace"),
@@ -40,9 +48,9 @@ const ALLOWED: &[(&str, &[(&str, &str)])] = &[
     (
         "the run directory, which is in memory",
         &[
-            ("containers/src/executor/entry.rs", "without_shim"),
+            ("containers/src/executor/entry.rs", "wait_for_shim_exit"),
             ("containers/src/executor/shim.rs", "connect try_lock"),
-            ("containers/src/wall_clock.rs", "now"),
+            ("system/src/wall_clock.rs", "now"),
             ("docker-api/src/socket.rs", "identity listen"),
             ("node/daemon/src/agent/payloads.rs", "gateway_file"),
             ("node/daemon/src/agent/shutdown.rs", "save_plan"),
@@ -56,14 +64,14 @@ const ALLOWED: &[(&str, &[(&str, &str)])] = &[
         "small files in the state directory, without which the node cannot work anyway",
         &[
             ("containers/src/executor/leftovers.rs", "open"),
-            ("containers/src/executor/mod.rs", "adopted adopt find_out"),
+            ("containers/src/executor/lifecycle.rs", "adopted adopt recover_state"),
             ("containers/src/image/credentials.rs", "change"),
             ("containers/src/image/incoming.rs", "arriving"),
-            ("node/daemon/src/api/local.rs", "unwritten"),
-            ("node/daemon/src/blobs/keep.rs", "has_room"),
+            ("node/daemon/src/api/local/membership.rs", "remove_membership_files"),
+            ("node/daemon/src/blobs/keep.rs", "has_disk_space"),
             ("node/daemon/src/daemon.rs", "run_parts lock"),
             ("node/daemon/src/identity/mod.rs", "load"),
-            ("node/daemon/src/manager/log_seat.rs", "note give_up"),
+            ("node/daemon/src/manager/log_identity.rs", "read_marker give_up"),
         ],
     ),
 ];

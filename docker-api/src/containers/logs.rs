@@ -41,7 +41,7 @@ pub(crate) async fn logs(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     };
     let lines = client.containers.task_logs(request).await?.into_inner();
     let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
-    let details = container.spec().filter(|_| call.flag("details")).map(crate::logs::attributes);
+    let details = container.spec().filter(|_| call.flag("details")).map(crate::log_attributes::encode);
     tokio::spawn(send_lines(lines, LineFormat { stdout, stderr, timestamps, tty, details }, sender));
     Ok(Reply::stream(streams::kind(tty, call.version), receiver))
 }

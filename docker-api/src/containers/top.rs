@@ -25,7 +25,7 @@ pub(crate) async fn top(api: &Api, call: &Call, name: &str) -> Result<Reply, Fai
         pb::TaskAsk { task: container.state.task.clone(), what: What::Top.into(), ..Default::default() };
     let processes = client.containers.ask(request).await?.into_inner().processes;
     let row = |process: &pb::TaskProcess| {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", process.pid)).unwrap_or_default();
+        let status = machine::process_status(process.pid);
         let row = Row { process, status: &status, now_ms: now_ms() };
         columns.iter().map(|(name, _)| row.cell(name)).collect::<Vec<_>>()
     };

@@ -266,7 +266,7 @@ mod tests {
         assert_eq!(mount(text), Ok(shared));
         for (text, why) in [
             ("src=db,dst=/data,volume-driver=rexray", "use local"),
-            ("src=db,dst=/data,volume-opt=type=nfs", "needs its type and its device"),
+            ("src=db,dst=/data,volume-opt=type=nfs", "needs both a type and a device"),
             ("type=bind,src=/srv,dst=/data,volume-label=a=b", "are for type=volume"),
             ("src=db,\"dst=/data", "a quote is not closed"),
             ("source=/srv,target=/data", "a path needs type=bind"),

@@ -71,7 +71,7 @@ mod tests {
             ("collector:4318", "http://"),
             ("ftp://collector", "http://"),
             ("/v1", "http://"),
-            ("a b", "address"),
+            ("a b", "not a valid URL"),
         ] {
             let error = format!("{:#}", new(url).expect_err(url));
             assert!(error.contains(why), "{url}: {error}");

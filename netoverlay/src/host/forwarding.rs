@@ -40,8 +40,9 @@ pub(super) fn sync(
     let is_wanted = interfaces.iter().any(Interface::is_uplink);
     let is_recorded = find(INHERITED_TABLE).is_some();
     *inherited = (*inherited || is_recorded) && host.sysctl(HOST_WIDE)? != "0";
-    let has_guests = interfaces.iter().any(|interface| interface.is_external() && !is_physical(interface));
-    if *inherited && !has_guests {
+    let has_virtual_interfaces =
+        interfaces.iter().any(|interface| interface.is_external() && !is_physical(interface));
+    if *inherited && !has_virtual_interfaces {
         *inherited = false;
         if !has_foreign_nat(tables) {
             host.set_sysctls(&[(HOST_WIDE, "0")])?;

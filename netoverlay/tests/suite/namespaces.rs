@@ -170,7 +170,7 @@ async fn a_name_in_use_is_an_error_that_says_so() {
 
 /// A port on which every server of these tests listens.
 const PORT: u16 = 5300;
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 fn v4(last: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 50, 0, last)
@@ -247,8 +247,8 @@ impl Drop for Server {
 fn call(netns: &Netns, to: Ipv4Addr) -> io::Result<String> {
     netns
         .run(|| {
-            let mut stream = TcpStream::connect_timeout(&SocketAddr::from((to, PORT)), PATIENCE)?;
-            stream.set_read_timeout(Some(PATIENCE))?;
+            let mut stream = TcpStream::connect_timeout(&SocketAddr::from((to, PORT)), TIMEOUT)?;
+            stream.set_read_timeout(Some(TIMEOUT))?;
             let mut answer = String::new();
             stream.read_to_string(&mut answer)?;
             Ok(answer)
@@ -261,7 +261,7 @@ fn ping(netns: &Netns, to: Ipv4Addr) -> io::Result<()> {
     netns
         .run(|| {
             let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::ICMPV4))?;
-            socket.set_read_timeout(Some(PATIENCE))?;
+            socket.set_read_timeout(Some(TIMEOUT))?;
             socket.connect(&SocketAddr::from((to, 0)).into())?;
             socket.send(&[8, 0, 0, 0, 0, 0, 0, 1])?;
             let mut answer = [0; 64];
@@ -295,7 +295,7 @@ async fn a_container_cannot_use_the_address_of_another() {
     let (a, b) = (pins.container(&network, 2).await, pins.container(&network, 3).await);
     a.links().ensure_address("eth0", IpAddr::V4(v4(77)), 32).await.unwrap();
     let heard = b.netns().run(|| UdpSocket::bind(("0.0.0.0", PORT))).unwrap().unwrap();
-    heard.set_read_timeout(Some(PATIENCE)).unwrap();
+    heard.set_read_timeout(Some(TIMEOUT)).unwrap();
     a.netns()
         .run(|| {
             for (from, word) in [(v4(77), "false"), (v4(2), "true")] {
@@ -408,7 +408,7 @@ async fn an_empty_service_refuses_at_once() {
         .netns()
         .run(|| -> io::Result<usize> {
             let udp = UdpSocket::bind("0.0.0.0:0")?;
-            udp.set_read_timeout(Some(PATIENCE))?;
+            udp.set_read_timeout(Some(TIMEOUT))?;
             udp.connect((v4(100), PORT))?;
             udp.send(b"anyone?")?;
             udp.recv(&mut [0; 8])
@@ -426,7 +426,7 @@ async fn connections_to_a_removed_backend_are_forgotten() {
     let listener = b.netns().run(|| TcpListener::bind(("0.0.0.0", PORT))).unwrap().unwrap();
     network.render(&services(&[vip(100, &[3])])).unwrap();
     let connect =
-        || client.netns().run(|| TcpStream::connect_timeout(&SocketAddr::from((v4(100), PORT)), PATIENCE));
+        || client.netns().run(|| TcpStream::connect_timeout(&SocketAddr::from((v4(100), PORT)), TIMEOUT));
     let mut held = connect().unwrap().unwrap();
     let udp = client.netns().run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
     udp.send_to(b"x", (v4(100), PORT)).unwrap();
@@ -471,7 +471,7 @@ async fn a_new_connection_from_a_reused_port_is_not_forgotten_for_the_old_one() 
             // Closing it frees the port at once.
             socket.set_linger(Some(Duration::ZERO))?;
             socket.bind(&SocketAddr::from((v4(2), port)).into())?;
-            socket.connect_timeout(&SocketAddr::from((v4(100), PORT)).into(), PATIENCE)?;
+            socket.connect_timeout(&SocketAddr::from((v4(100), PORT)).into(), TIMEOUT)?;
             Ok(socket.into())
         };
         client.netns().run(open).unwrap().unwrap()
@@ -489,7 +489,7 @@ async fn a_new_connection_from_a_reused_port_is_not_forgotten_for_the_old_one() 
         let mut again = connect(port);
         assert!(!conntrack.forget(&former).unwrap(), "the former is no longer there");
         let (mut accepted, _) = listeners[1].1.accept().unwrap();
-        accepted.set_read_timeout(Some(PATIENCE)).unwrap();
+        accepted.set_read_timeout(Some(TIMEOUT)).unwrap();
         again.write_all(b"still").unwrap();
         accepted.read_exact(&mut [0; 5]).unwrap();
     }
@@ -504,7 +504,7 @@ async fn a_connection_answered_during_the_scan_is_kept() {
     network.render(&services(&[vip(100, &[3])])).unwrap();
     let asking = client.netns().run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
     for socket in [&server, &asking] {
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     }
     asking.send_to(b"?", (v4(100), PORT)).unwrap();
     let (_, from) = server.recv_from(&mut [0; 8]).unwrap();
@@ -542,7 +542,7 @@ async fn a_connection_in_the_making_goes_to_another_task_when_its_own_leaves() {
     thread::scope(|scope| {
         let called = scope.spawn(|| call(client.netns(), v4(100)));
         let tracked = || Conntrack::open(network.netns()).unwrap().list().unwrap();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !tracked().iter().any(|found| found.dnat) {
             assert!(Instant::now() < deadline, "nothing was sent");
             thread::yield_now();
@@ -592,7 +592,7 @@ fn datagram(netns: &Netns, to: Ipv4Addr) -> io::Result<usize> {
     netns
         .run(|| {
             let socket = UdpSocket::bind("0.0.0.0:0")?;
-            socket.set_read_timeout(Some(PATIENCE))?;
+            socket.set_read_timeout(Some(TIMEOUT))?;
             socket.connect((to, PORT))?;
             socket.send(b"hello")?;
             socket.recv(&mut [0; 16])
@@ -681,7 +681,7 @@ async fn a_policy_takes_effect_on_connections_that_are_open() {
         let near = web.netns().run(|| TcpStream::connect((to, PORT))).unwrap().unwrap();
         let (far, _) = listener.accept().unwrap();
         for stream in [&near, &far] {
-            stream.set_read_timeout(Some(PATIENCE)).unwrap();
+            stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         }
         (near, far)
     };
@@ -808,7 +808,7 @@ async fn two_nodes_carry_tcp_between_their_containers() {
         }
     });
     let (mut stream, _) = listener.accept().unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut bytes = Vec::new();
     stream.read_to_end(&mut bytes).unwrap();
     assert_eq!(bytes.len(), 8 << 20);
@@ -830,16 +830,16 @@ async fn a_published_connection_shows_the_clients_address() {
     let client = SocketAddrV4::new(Ipv4Addr::new(203, 0, 113, 9), 40_000);
     for _ in 0..2 {
         let connecting = spawnable(network.connect_from(client, SocketAddrV4::new(v4(3), PORT)));
-        let stream = tokio::time::timeout(PATIENCE, connecting).await.unwrap().unwrap();
+        let stream = tokio::time::timeout(TIMEOUT, connecting).await.unwrap().unwrap();
         let mut stream = stream.into_std().unwrap();
         stream.set_nonblocking(false).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).unwrap();
         assert_eq!(answer, "b saw 203.0.113.9");
     }
     let nobody = network.connect_from(client, SocketAddrV4::new(v4(3), PORT + 1));
-    let error = tokio::time::timeout(PATIENCE, nobody).await.unwrap().unwrap_err();
+    let error = tokio::time::timeout(TIMEOUT, nobody).await.unwrap().unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
 }
 
@@ -852,11 +852,11 @@ async fn name_queries_arrive_at_our_sockets() {
     drop(old);
     let server = SocketAddr::from(([127, 0, 0, 11], 53));
     let client = alone.netns().run(|| UdpSocket::bind("127.0.0.1:0")).unwrap().unwrap();
-    client.set_read_timeout(Some(PATIENCE)).unwrap();
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
     client.connect(server).unwrap();
     client.send(b"query").unwrap();
     dns.udp.set_nonblocking(false).unwrap();
-    dns.udp.set_read_timeout(Some(PATIENCE)).unwrap();
+    dns.udp.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut buffer = [0; 16];
     let (len, from) = dns.udp.recv_from(&mut buffer).unwrap();
     assert_eq!(&buffer[..len], b"query");
@@ -864,7 +864,7 @@ async fn name_queries_arrive_at_our_sockets() {
     let len = client.recv(&mut buffer).unwrap();
     assert_eq!(&buffer[..len], b"answer");
 
-    let stream = alone.netns().run(|| TcpStream::connect_timeout(&server, PATIENCE)).unwrap().unwrap();
+    let stream = alone.netns().run(|| TcpStream::connect_timeout(&server, TIMEOUT)).unwrap().unwrap();
     dns.tcp.set_nonblocking(false).unwrap();
     let (_, from) = dns.tcp.accept().unwrap();
     assert_eq!(from, stream.local_addr().unwrap());

@@ -1,7 +1,7 @@
 //! Events of this machine that are not in the Raft log: pauses, stops, signals and execs, and changes of images and
 //! volumes. Like Docker, the daemon keeps the most recent ones in memory.
 
-use rswarm_containers::executor::Executor;
+use rswarm_containers::executor::{Executor, NAME_LABEL};
 use rswarm_proto::v1 as pb;
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -27,7 +27,7 @@ impl Default for Activity {
 impl Activity {
     /// Records an event of a container, with Docker's name for the action.
     pub fn container(&self, executor: &Executor, id: &str, action: &str, attributes: &[(&str, &str)]) {
-        let name = executor.inspect(id).ok().and_then(|mut it| it.labels.remove(crate::agent::NAME_LABEL));
+        let name = executor.inspect(id).ok().and_then(|mut it| it.labels.remove(NAME_LABEL));
         self.record("container", action, (id, &name.unwrap_or_default()), attributes);
     }
 

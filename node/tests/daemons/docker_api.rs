@@ -4,7 +4,7 @@ mod fidelity;
 mod shepherd;
 mod tls;
 
-use crate::room::{Node, PATIENCE, Room, cluster};
+use crate::room::{Node, Room, TIMEOUT, cluster};
 use serde_json::{Value as Json, json};
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -22,7 +22,7 @@ fn socket(node: &Node<'_>) -> PathBuf {
 fn answer(node: &Node<'_>, method: &str, path: &str, body: &Json) -> (u16, Vec<u8>) {
     node.until("Docker's clients can connect", |node| socket(node).exists());
     let mut stream = UnixStream::connect(socket(node)).expect("it listens");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a time other than 0");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a time other than 0");
     let body = if body.is_null() { String::new() } else { body.to_string() };
     // In this version of HTTP, an answer ends with its connection.
     let request = format!("{method} {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());

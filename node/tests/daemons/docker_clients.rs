@@ -6,7 +6,7 @@ mod dozzle;
 mod portainer;
 mod swarm_cronjob;
 
-use crate::room::{Node, PATIENCE};
+use crate::room::{Node, TIMEOUT};
 use bollard::errors::Error;
 use bollard::models::{ObjectVersion, ServiceSpec, Task, TaskState};
 use bollard::query_parameters::ListTasksOptions;
@@ -22,7 +22,7 @@ fn with_client(node: &Node<'_>, act: impl AsyncFnOnce(Docker)) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let path = socket.to_str().expect("a readable path");
-        let docker = Docker::connect_with_unix(path, PATIENCE.as_secs(), API_DEFAULT_VERSION);
+        let docker = Docker::connect_with_unix(path, TIMEOUT.as_secs(), API_DEFAULT_VERSION);
         let docker = docker.expect("the socket is there").negotiate_version().await;
         act(docker.expect("they agree on a version")).await;
     });
@@ -30,7 +30,7 @@ fn with_client(node: &Node<'_>, act: impl AsyncFnOnce(Docker)) {
 
 /// Asks until there is an answer.
 async fn until<T>(what: &str, ask: impl AsyncFn() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(answer) = ask().await {
             return answer;

@@ -1,7 +1,7 @@
 //! The socket at which a container finds Docker's API, on a worker. The tests are its programs: they connect to it
 //! through the container's root directory.
 
-use crate::room::{Node, PATIENCE, Room, cluster};
+use crate::room::{Node, Room, TIMEOUT, cluster};
 use serde_json::{Value as Json, json};
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -23,7 +23,7 @@ fn root(node: &Node<'_>) -> Option<PathBuf> {
 /// The status and the body of an answer at the container's socket; nothing if there is none.
 fn answer(node: &Node<'_>, method: &str, path: &str, body: &Json) -> Option<(u16, Json)> {
     let mut stream = UnixStream::connect(root(node)?.join("run/docker.sock")).ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).ok()?;
+    stream.set_read_timeout(Some(TIMEOUT)).ok()?;
     let body = if body.is_null() { String::new() } else { body.to_string() };
     // In this version of HTTP, an answer ends with its connection.
     let request = format!("{method} {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());

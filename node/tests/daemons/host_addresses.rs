@@ -1,6 +1,6 @@
 //! Nodes on machines with a private network, behind NAT, and with IPv6.
 
-use crate::room::{Node, PATIENCE, Room};
+use crate::room::{Node, Room, TIMEOUT};
 use rswarm_netoverlay::device::link::Links;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -23,7 +23,7 @@ fn subnet(node: &Node<'_>, network: &str) -> String {
 fn get(room: &Room, addr: &str) -> String {
     let get = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect(addr)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(b"GET / HTTP/1.1\r\nHost: a.test\r\nConnection: close\r\n\r\n")?;
         let mut response = String::new();
         stream.read_to_string(&mut response).map(|_| response)

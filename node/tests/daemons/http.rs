@@ -145,7 +145,7 @@ fn new_connections_are_made_while_no_daemon_runs() {
         })
     };
     // The gateway gets its sockets soon after its table.
-    let deadline = Instant::now() + room::PATIENCE;
+    let deadline = Instant::now() + room::TIMEOUT;
     loop {
         node.stop();
         let answered = all_answer();

@@ -22,7 +22,6 @@ mod name_service;
 mod neighbours;
 mod no_quorum;
 mod page;
-mod patience;
 mod pid_limit;
 mod refusals;
 mod relative_mounts;
@@ -34,6 +33,7 @@ mod shutdown;
 mod stacks;
 mod stop;
 mod tags;
+mod timeouts;
 #[path = "../tls/mod.rs"]
 mod tls;
 mod volumes;

@@ -1,6 +1,6 @@
 //! Metrics of a real daemon, read as Prometheus reads them.
 
-use crate::room::{Node, PATIENCE, Room, cluster};
+use crate::room::{Node, Room, TIMEOUT, cluster};
 use serde_json::Value as Json;
 use std::collections::BTreeSet;
 use std::fs;
@@ -25,7 +25,7 @@ fn answer(mut stream: impl Read + Write, path: &str, accept: &str) -> io::Result
 fn get(room: &Room, path: &str, accept: &str) -> io::Result<(String, String)> {
     let ask = || {
         let stream = TcpStream::connect(ADDR)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         answer(stream, path, accept)
     };
     room.netns.run(ask).expect("the namespace is there")
@@ -167,7 +167,7 @@ fn prometheus_finds_the_tasks_of_labelled_services_and_the_nodes_by_http() {
 fn scraped(node: &Node<'_>) -> String {
     let socket = node.socket().with_file_name("docker.sock");
     let answered = UnixStream::connect(socket).and_then(|stream| {
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         answer(stream, "/metrics", "")
     });
     answered.map(|(_, text)| text).unwrap_or_default()

@@ -1,6 +1,6 @@
 //! The page of `rswarm ui` about a real cluster, asked for as a browser does.
 
-use crate::room::{Node, PATIENCE, Room, Ui};
+use crate::room::{Node, Room, TIMEOUT, Ui};
 use serde_json::Value;
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
@@ -37,7 +37,7 @@ impl<'room> Page<'room> {
         );
         let ask = || -> io::Result<String> {
             let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
-            stream.set_read_timeout(Some(PATIENCE))?;
+            stream.set_read_timeout(Some(TIMEOUT))?;
             stream.write_all(request.as_bytes())?;
             let (mut answer, mut buffer) = (Vec::new(), [0; 4096]);
             loop {

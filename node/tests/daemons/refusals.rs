@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::image_kit::Layer;
 use crate::image_kit::registry::{Door, Registry};
-use crate::room::{Node, PATIENCE, Room};
+use crate::room::{Node, Room, TIMEOUT};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rswarm::identity::Identity;
 use rswarm::member;
@@ -244,7 +244,7 @@ fn garbage_on_the_control_port_does_no_harm() {
         .run(|| {
             for opening in openings.iter().cycle().take(60) {
                 let mut stream = TcpStream::connect(there).expect("it listens");
-                stream.set_read_timeout(Some(PATIENCE)).expect("a time limit");
+                stream.set_read_timeout(Some(TIMEOUT)).expect("a time limit");
                 // The manager closes the connection at the first invalid bytes, so the rest may not arrive.
                 let _ = stream.write_all(opening).and_then(|()| stream.write_all(&noise(20_000)));
                 let _ = stream.shutdown(std::net::Shutdown::Write);

@@ -1,6 +1,6 @@
 //! Tasks that are stopped by hand, from another node than theirs.
 
-use crate::room::{Node, PATIENCE, Room, cluster};
+use crate::room::{Node, Room, TIMEOUT, cluster};
 use std::time::Instant;
 
 /// The states of a service's tasks, the newest first.
@@ -26,7 +26,7 @@ fn a_stopped_task_ends_in_an_orderly_way_and_is_replaced() {
     manager.rswarm(&[&create[..], &stubborn].concat()).done();
     let begun = Instant::now();
     manager.rswarm(&["container", "stop", "--timeout", "1", "stubborn.1"]).done();
-    assert!(begun.elapsed() < PATIENCE, "it got the time of its service");
+    assert!(begun.elapsed() < TIMEOUT, "it got the time of its service");
     manager.until("it was killed", |node| {
         states(node, "stubborn").last().is_some_and(|state| state.starts_with("Failed"))
     });

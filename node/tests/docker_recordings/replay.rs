@@ -5,7 +5,7 @@
 
 use super::comparison::Ids;
 use super::recording::{Exchange, Recording};
-use super::room::{Node, PATIENCE};
+use super::room::{Node, TIMEOUT};
 use serde_json::{Value as Json, json};
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -37,7 +37,7 @@ impl<'node, 'room> Replay<'node, 'room> {
     /// The status and the body of an answer; null if it is not JSON.
     pub fn ask(&self, method: &str, target: &str, body: &Json) -> (u16, Json) {
         let mut stream = UnixStream::connect(self.socket()).expect("it listens");
-        stream.set_read_timeout(Some(PATIENCE * 4)).expect("a time other than 0");
+        stream.set_read_timeout(Some(TIMEOUT * 4)).expect("a time other than 0");
         let body = if body.is_null() { String::new() } else { body.to_string() };
         // In this version of HTTP, an answer ends with its connection.
         let request = format!("{method} {target} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());

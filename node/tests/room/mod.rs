@@ -17,7 +17,7 @@ use nix::unistd::Pid;
 use rswarm_netoverlay::device::{link::Links, netns::Netns};
 
 /// The longest time that any condition is waited for.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A directory and a network with only a loopback device, which are removed together.
 pub struct Room {
@@ -82,7 +82,7 @@ impl Room {
     pub fn exchange(&self, port: u16, request: &str, host: &str) -> String {
         let exchange = || -> io::Result<String> {
             let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-            stream.set_read_timeout(Some(PATIENCE))?;
+            stream.set_read_timeout(Some(TIMEOUT))?;
             write!(
                 stream,
                 "{request} HTTP/1.1\r\nHost: {host}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
@@ -137,7 +137,7 @@ impl Room {
 
 impl Drop for Room {
     fn drop(&mut self) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             for pid in self.processes() {
                 let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
@@ -305,7 +305,7 @@ impl Node<'_> {
 
     #[track_caller]
     pub fn until(&self, what: &str, met: impl Fn(&Self) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !met(self) {
             assert!(Instant::now() < deadline, "{}: not so in time: {what}\n{}", self.name, self.log());
             std::thread::sleep(Duration::from_millis(20));

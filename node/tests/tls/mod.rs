@@ -1,6 +1,6 @@
 //! An HTTPS client in the network of a test.
 
-use crate::room::{PATIENCE, Room};
+use crate::room::{Room, TIMEOUT};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, Stream};
@@ -35,7 +35,7 @@ pub fn request(room: &Room, root_pem: &str, (host, port): (&str, u16), path: &st
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let mut connection = ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
         let mut socket = TcpStream::connect(("127.0.0.1", port))?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
         let mut stream = BufReader::new(Stream::new(&mut connection, &mut socket));
         write!(stream.get_mut(), "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n")?;
         let (mut status, mut rest) = (String::new(), String::new());

@@ -19,7 +19,7 @@ pub fn on_xfs() -> Result<(), String> {
     machine.programs.push((super::this()?, "story".into()));
     machine.modules.push("xfs".into());
     machine.disk = Some(disk);
-    let ran = machine.run(super::PATIENCE, |line| println!("  {line}")).map_err(super::words)?;
+    let ran = machine.run(super::TIMEOUT, |line| println!("  {line}")).map_err(super::words)?;
     if ran.code == 0 { Ok(()) } else { Err(format!("the story ended with {}", ran.code)) }
 }
 
@@ -27,8 +27,10 @@ pub fn on_xfs() -> Result<(), String> {
 pub fn inside() -> Result<(), Box<dyn Error>> {
     power::begin()?;
     let limit = format!("size={LIMIT}");
-    let patience = ["--update-progress-deadline", "200s", "rswarm/demo"];
-    rswarm(&[&["service", "create", "--name", "web", "--storage-opt", &limit][..], &patience].concat())?;
+    let deadline_flags = ["--update-progress-deadline", "200s", "rswarm/demo"];
+    rswarm(
+        &[&["service", "create", "--name", "web", "--storage-opt", &limit][..], &deadline_flags].concat(),
+    )?;
     for (name, bytes, fits) in [("half", LIMIT / 2, true), ("much", LIMIT, false)] {
         fs::write(format!("/tmp/{name}"), vec![b'x'; bytes])?;
         let copied = rswarm(&["cp", &format!("/tmp/{name}"), &format!("web.1:/{name}")]);

@@ -38,7 +38,7 @@ pub fn cut() -> Result<(), String> {
     let mut acknowledged = BTreeSet::new();
     for (life, cut_after) in CUTS.into_iter().map(Some).chain([None]).enumerate() {
         let (mut found, mut written) = (BTreeSet::new(), 0);
-        let ran = machine.run_until(super::PATIENCE, |line| {
+        let ran = machine.run_until(super::TIMEOUT, |line| {
             if let Some(name) = line.strip_prefix(FOUND) {
                 found.insert(name.to_owned());
             } else if let Some(name) = line.strip_prefix(ACKNOWLEDGED) {

@@ -166,7 +166,7 @@ fn serve() -> Result<(), Box<dyn Error>> {
     if servers.is_empty() {
         return Ok(());
     }
-    let ran = machine.run(super::PATIENCE, |line| println!("  {line}")).map_err(super::words)?;
+    let ran = machine.run(super::TIMEOUT, |line| println!("  {line}")).map_err(super::words)?;
     if ran.code != 0 {
         for (name, server) in &servers {
             println!(
@@ -209,8 +209,8 @@ fn used(volume: &[String]) -> Result<(), Box<dyn Error>> {
     let options = options.iter().flat_map(|option| ["--opt", option]);
     told(&["volume", "create"].into_iter().chain(options).chain([name.as_str()]).collect::<Vec<_>>())?;
     let mount = format!("source={name},target=/srv");
-    let patience = ["--update-progress-deadline", "200s", "rswarm/demo"];
-    told(&[&["service", "create", "--name", name, "--mount", &mount][..], &patience].concat())?;
+    let deadline_flags = ["--update-progress-deadline", "200s", "rswarm/demo"];
+    told(&[&["service", "create", "--name", name, "--mount", &mount][..], &deadline_flags].concat())?;
     let task = format!("{name}.1:/srv");
     told(&["cp", &format!("{task}/{WORD}"), "/tmp/word"])?;
     if fs::read_to_string("/tmp/word")? != WORD {

@@ -52,37 +52,37 @@ each_table!(snapshots);
 
 /// Repairs the few values that their types allow but that never occur in a cluster.
 fn valid<T: Any>(mut value: T) -> T {
-    fn mend<T: Any>(value: &mut dyn Any, mend: impl FnOnce(&mut T)) {
-        value.downcast_mut().map(mend);
+    fn make_valid<T: Any>(value: &mut dyn Any, make_valid: impl FnOnce(&mut T)) {
+        value.downcast_mut().map(make_valid);
     }
     let claimed = |claims: &mut Claims| claims.retain(|_, names| !names.is_empty());
-    mend(&mut value, |cluster: &mut Cluster| cluster.level = cluster.level.max(1));
-    mend(&mut value, |node: &mut Description| {
+    make_valid(&mut value, |cluster: &mut Cluster| cluster.level = cluster.level.max(1));
+    make_valid(&mut value, |node: &mut Description| {
         node.generic =
             stocks(&["gpu=4", "nic=eth1", "nic=eth2"][..node.generic.len()]).expect("they make sense");
     });
-    mend(&mut value, |task: &mut Task| claimed(&mut task.claims));
-    mend(&mut value, |change: &mut Change| {
+    make_valid(&mut value, |task: &mut Task| claimed(&mut task.claims));
+    make_valid(&mut value, |change: &mut Change| {
         if let Change::Assign { claims, .. } = change {
             claimed(claims);
         }
     });
-    mend(&mut value, |content: &mut Content| _ = content.versions.entry(1).or_default());
-    mend(&mut value, |network: &mut NetworkSpec| {
+    make_valid(&mut value, |content: &mut Content| _ = content.versions.entry(1).or_default());
+    make_valid(&mut value, |network: &mut NetworkSpec| {
         network.prefix.take_if(|bits| *bits == 0);
         network.mtu.take_if(|bytes| *bytes == 0);
     });
-    mend(&mut value, |action: &mut OnChange| {
+    make_valid(&mut value, |action: &mut OnChange| {
         if let OnChange::Signal(signal) = action {
             signal.insert_str(0, "SIG");
         }
     });
-    mend(&mut value, |filter: &mut Seccomp| {
+    make_valid(&mut value, |filter: &mut Seccomp| {
         if let Seccomp::Custom(text) = filter {
             text.push('}');
         }
     });
-    mend(&mut value, |snapshot: &mut Snapshot| {
+    make_valid(&mut value, |snapshot: &mut Snapshot| {
         snapshot.volumes.retain(|(_, names)| !names.is_empty());
         snapshot.requests.iter_mut().for_each(|(_, at, _)| *at = Timestamp(1));
         rename(&mut snapshot.services, |service| &mut service.spec.name);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use super::journal::{Journal, member};
 use bytes::Bytes;
 use rswarm_raft::memory::Network;
@@ -57,7 +57,7 @@ impl Cluster {
         cluster.log(1).bootstrap(member(1)).await.unwrap();
         for id in 2..=count {
             cluster.open(id).await;
-            cluster.log(1).add(member(id), MemberRole::Voter, PATIENCE).await.unwrap();
+            cluster.log(1).add(member(id), MemberRole::Voter, TIMEOUT).await.unwrap();
         }
         cluster
     }
@@ -79,7 +79,7 @@ impl Cluster {
 
     /// Opens a manager's log. A killed manager may need a moment to unlock its directory.
     async fn open(&mut self, id: u64) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             match self.try_open(id).await {
                 Err(OpenError::Busy { .. }) if Instant::now() < deadline => {
@@ -125,7 +125,7 @@ impl Cluster {
 
     /// Proposes a command to the leader among these managers until it is accepted.
     async fn propose_among(&self, among: &[u64], command: &str) -> Proposed {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let leader = self.leader_among(among).await;
             match self.log(leader).propose(Bytes::copy_from_slice(command.as_bytes())).await {
@@ -144,7 +144,7 @@ impl Cluster {
         let leader = self.leader().await;
         let last = self.propose("the last").await.index;
         for manager in self.managers.values() {
-            manager.log.wait(PATIENCE, |status| status.applied >= last).await.expect("it catches up");
+            manager.log.wait(TIMEOUT, |status| status.applied >= last).await.expect("it catches up");
         }
         let lines = self.journal(leader).lines();
         for (id, manager) in &self.managers {
@@ -155,7 +155,7 @@ impl Cluster {
 }
 
 async fn eventually<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(found) = probe() {
             return found;
@@ -183,8 +183,8 @@ async fn a_single_manager_remembers_across_restarts() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_manager_leads_again_without_waiting_for_an_election() {
     let mut cluster = Cluster::start_tuned(1, |config| {
-        config.election_min = 2 * PATIENCE;
-        config.election_max = 3 * PATIENCE;
+        config.election_min = 2 * TIMEOUT;
+        config.election_max = 3 * TIMEOUT;
     })
     .await;
     cluster.propose("before").await;
@@ -313,12 +313,12 @@ async fn a_joiner_far_behind_gets_a_snapshot() {
         cluster.propose(&format!("{n} {long}")).await;
     }
     let compacted = |status: &Status| status.snapshot > 300 && status.purged > 200;
-    cluster.log(1).wait(PATIENCE, compacted).await.expect("the log is compacted");
+    cluster.log(1).wait(TIMEOUT, compacted).await.expect("the log is compacted");
     let segments = || std::fs::read_dir(cluster.dir(1)).unwrap().count();
     assert!(segments() < 40, "{} files", segments());
 
     cluster.open(2).await;
-    cluster.log(1).add(member(2), MemberRole::Voter, PATIENCE).await.unwrap();
+    cluster.log(1).add(member(2), MemberRole::Voter, TIMEOUT).await.unwrap();
     assert_eq!(cluster.agreed().await.len(), 401);
     assert!(cluster.log(2).status().snapshot > 300);
 
@@ -380,7 +380,7 @@ async fn a_leader_cut_off_from_the_majority_refuses_and_submits() {
     let refused = cluster.log(old).propose("refused".into()).await;
     assert_eq!(refused, Err(ProposeError::Unavailable));
     assert!(cluster.log(old).read_index().await.is_err());
-    assert!(begun.elapsed() < Duration::from_secs(10), "nobody should wait for all his patience");
+    assert!(begun.elapsed() < Duration::from_secs(10), "nobody should wait for the whole timeout");
 
     let rest: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != old).collect();
     let proposed = cluster.propose_among(&rest, "kept").await;
@@ -470,7 +470,7 @@ async fn a_leader_that_shuts_down_hands_over_first() {
     let rest: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != old).collect();
     // The status may be slightly out of date.
     let another = |status: &Status| status.leader.as_ref().is_some_and(|leader| leader.id.0 != old);
-    assert!(cluster.log(rest[0]).wait(PATIENCE, another).await.is_some(), "somebody else leads");
+    assert!(cluster.log(rest[0]).wait(TIMEOUT, another).await.is_some(), "somebody else leads");
     // The directory is unlocked at once.
     cluster.try_open(old).await.unwrap();
     cluster.agreed().await;
@@ -485,26 +485,26 @@ async fn members_come_and_go() {
     // The new member is added as a learner through a follower, then becomes a voter, then a learner again,
     // and is removed.
     cluster.open(4).await;
-    cluster.log(follower).add(member(4), MemberRole::Learner, PATIENCE).await.unwrap();
+    cluster.log(follower).add(member(4), MemberRole::Learner, TIMEOUT).await.unwrap();
     let learner = |status: &Status| status.learners.iter().any(|member| member.id.0 == 4);
     let voter = |status: &Status| status.voters.iter().any(|member| member.id.0 == 4) && !status.joint;
-    cluster.log(4).wait(PATIENCE, learner).await.unwrap();
-    cluster.log(leader).add(member(4), MemberRole::Voter, PATIENCE).await.unwrap();
-    cluster.log(4).wait(PATIENCE, voter).await.unwrap();
-    cluster.log(leader).add(member(4), MemberRole::Learner, PATIENCE).await.unwrap();
-    cluster.log(4).wait(PATIENCE, learner).await.unwrap();
+    cluster.log(4).wait(TIMEOUT, learner).await.unwrap();
+    cluster.log(leader).add(member(4), MemberRole::Voter, TIMEOUT).await.unwrap();
+    cluster.log(4).wait(TIMEOUT, voter).await.unwrap();
+    cluster.log(leader).add(member(4), MemberRole::Learner, TIMEOUT).await.unwrap();
+    cluster.log(4).wait(TIMEOUT, learner).await.unwrap();
     let moved = Member { addr: "10.0.0.44:2377".into(), ..member(4) };
-    cluster.log(leader).add(moved.clone(), MemberRole::Learner, PATIENCE).await.unwrap();
+    cluster.log(leader).add(moved.clone(), MemberRole::Learner, TIMEOUT).await.unwrap();
     assert_eq!(cluster.log(leader).status().member(RaftId(4)), Some(&moved));
     cluster.log(follower).remove(RaftId(4)).await.unwrap();
-    cluster.log(leader).wait(PATIENCE, |status| status.member(RaftId(4)).is_none()).await.unwrap();
+    cluster.log(leader).wait(TIMEOUT, |status| status.member(RaftId(4)).is_none()).await.unwrap();
     cluster.kill(4);
 
     // The leader is removed: it transfers leadership first, and then learns of its removal.
     cluster.log(leader).remove(RaftId(leader)).await.unwrap();
     let gone = |status: &Status| status.member(RaftId(leader)).is_none();
-    cluster.log(follower).wait(PATIENCE, gone).await.unwrap();
-    cluster.log(leader).wait(PATIENCE, |status| status.removed || gone(status)).await.unwrap();
+    cluster.log(follower).wait(TIMEOUT, gone).await.unwrap();
+    cluster.log(leader).wait(TIMEOUT, |status| status.removed || gone(status)).await.unwrap();
     cluster.kill(leader);
     cluster.agreed().await;
 
@@ -512,7 +512,7 @@ async fn members_come_and_go() {
     let now = cluster.leader().await;
     let other = cluster.ids().into_iter().find(|id| *id != now).unwrap();
     cluster.open(5).await;
-    cluster.log(now).add(member(5), MemberRole::Voter, PATIENCE).await.unwrap();
+    cluster.log(now).add(member(5), MemberRole::Voter, TIMEOUT).await.unwrap();
     cluster.network.unplug(RaftId(other));
     let refused = cluster.log(now).remove(RaftId(5)).await;
     assert_eq!(refused, Err(ChangeError::WouldLoseQuorum));
@@ -544,7 +544,7 @@ async fn a_removed_manager_hears_of_it_and_may_join_again_under_a_new_id() {
     cluster.network.unplug(RaftId(3));
     cluster.log(1).remove(RaftId(3)).await.unwrap();
     cluster.network.plug(RaftId(3), cluster.log(3).clone());
-    cluster.log(3).wait(PATIENCE, |status| status.removed).await.expect("it hears that it was removed");
+    cluster.log(3).wait(TIMEOUT, |status| status.removed).await.expect("it hears that it was removed");
 
     assert!(matches!(wipe(&cluster.dir(3)), Err(OpenError::Busy { .. })));
     cluster.log(3).shutdown().await;
@@ -554,7 +554,7 @@ async fn a_removed_manager_hears_of_it_and_may_join_again_under_a_new_id() {
     std::fs::rename(cluster.dir(3), cluster.dir(4)).unwrap();
 
     cluster.open(4).await;
-    cluster.log(1).add(member(4), MemberRole::Voter, PATIENCE).await.unwrap();
+    cluster.log(1).add(member(4), MemberRole::Voter, TIMEOUT).await.unwrap();
     assert_eq!(cluster.agreed().await.len(), 2);
 }
 
@@ -579,7 +579,7 @@ async fn a_state_machine_that_panics_stops_the_log_and_says_so() {
     let mut cluster = Cluster::start(1).await;
     let kept = cluster.propose("kept").await;
     assert!(cluster.log(1).propose("panic".into()).await.is_err());
-    let failed = cluster.log(1).wait(PATIENCE, |status| status.failed.is_some()).await.unwrap();
+    let failed = cluster.log(1).wait(TIMEOUT, |status| status.failed.is_some()).await.unwrap();
     assert_eq!(failed.role, Role::Stopped);
     assert!(matches!(cluster.log(1).propose("no".into()).await, Err(ProposeError::Stopped(_))));
     assert!(matches!(cluster.log(1).read_index().await, Err(ReadError::Stopped(_))));

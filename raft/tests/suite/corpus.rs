@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use bytes::Bytes;
 use rswarm_raft::memory::Network;
 use rswarm_raft::{ClusterTag, Config, Entry, Frozen, Log, Member, OpenError, RaftId, StateMachine};
@@ -94,7 +94,7 @@ async fn write_corpus(to: &Path) {
         let proposed = log.propose(command.into()).await.unwrap();
         if number + 1 == IN_SNAPSHOT {
             log.snapshot().await.unwrap();
-            log.wait(PATIENCE, |status| status.snapshot >= proposed.index).await.unwrap();
+            log.wait(TIMEOUT, |status| status.snapshot >= proposed.index).await.unwrap();
         }
     }
     std::fs::create_dir_all(to).unwrap();
@@ -179,8 +179,8 @@ async fn read_or_refused(corpus: &Path) {
             };
             opened += 1;
             // The manager is the only member, so its whole log gets committed.
-            let deadline = Instant::now() + PATIENCE;
-            let led = log.wait(PATIENCE, |status| status.is_leader() || status.failed.is_some()).await;
+            let deadline = Instant::now() + TIMEOUT;
+            let led = log.wait(TIMEOUT, |status| status.is_leader() || status.failed.is_some()).await;
             let status = led.expect("it leads or says why not");
             assert_eq!(status.failed, None, "{name:?}, damage {seed}");
             while log.read_index().await.is_err() {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use super::journal::member;
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -52,7 +52,7 @@ async fn taken(log: &Log, command: &Bytes) -> u64 {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, until_taken).await.expect("the leader takes it")
+    tokio::time::timeout(TIMEOUT, until_taken).await.expect("the leader takes it")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -75,7 +75,7 @@ async fn a_new_leader_finds_out_what_the_others_have_in_a_few_exchanges() {
     }
     logs[0].bootstrap(member(1)).await.unwrap();
     for id in 2..=3 {
-        logs[0].add(member(id), MemberRole::Voter, PATIENCE).await.unwrap();
+        logs[0].add(member(id), MemberRole::Voter, TIMEOUT).await.unwrap();
     }
     let command = Bytes::from(vec![7; ENTRY_BYTES]);
     for _ in 0..ENTRIES / 100 {
@@ -83,14 +83,14 @@ async fn a_new_leader_finds_out_what_the_others_have_in_a_few_exchanges() {
     }
     let last = logs[0].status().last_log;
     for log in &logs {
-        log.wait(PATIENCE, |status| status.last_log >= last).await.expect("everybody follows");
+        log.wait(TIMEOUT, |status| status.last_log >= last).await.expect("everybody follows");
     }
 
     logs[0].transfer(Some(RaftId(2))).await.unwrap();
-    logs[1].wait(PATIENCE, |status| status.is_leader()).await.expect("it has taken over");
+    logs[1].wait(TIMEOUT, |status| status.is_leader()).await.expect("it has taken over");
     let index = taken(&logs[1], &command).await;
     for log in &logs {
-        log.wait(PATIENCE, |status| status.applied >= index).await.expect("everybody follows");
+        log.wait(TIMEOUT, |status| status.applied >= index).await.expect("everybody follows");
     }
     let (streams, bytes) =
         (counts[1].streams.load(Ordering::Relaxed), counts[1].bytes.load(Ordering::Relaxed));

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use bytes::Bytes;
 use rswarm_raft::memory::{Network, Nothing};
 use rswarm_raft::{ClusterTag, Config, Log, Member, RaftId};
@@ -37,7 +37,7 @@ async fn many_large_entries_take_the_room_of_a_few() {
     let mut config = Config::new(root.path(), RaftId(1), ClusterTag(7));
     (config.log_bytes_max, config.segment_bytes) = (LOG_BYTES_MAX, 4 << 20);
     let (network, log) = log_of(config, ENTRIES).await;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let (memory, disk) = (log.bytes_in_memory() as u64, size(root.path()));
         if memory <= LOG_BYTES_MAX && disk <= 4 * LOG_BYTES_MAX {
@@ -60,7 +60,7 @@ async fn a_quiet_log_does_not_hold_the_entries_of_busier_times() {
     (config.quiet, config.quiet_bytes_max) = (Duration::from_millis(50), 2 << 20);
     // Far less than a busy log may hold.
     let (network, log) = log_of(config, 8).await;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while log.bytes_in_memory() > 2 << 20 {
         assert!(Instant::now() < deadline, "{} bytes in memory", log.bytes_in_memory());
         tokio::time::sleep(Duration::from_millis(5)).await;

@@ -12,4 +12,4 @@ mod recovery;
 use std::time::Duration;
 
 /// The time limit of any step, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use super::journal::{FrozenJournal, Journal, member};
 use bytes::Bytes;
 use rswarm_raft::memory::Network;
@@ -60,7 +60,7 @@ impl Site {
         managers[0].log.bootstrap(member(1)).await.unwrap();
         for id in 2..=count {
             managers.push(self.open(id).await);
-            managers[0].log.add(member(id), MemberRole::Voter, PATIENCE).await.unwrap();
+            managers[0].log.add(member(id), MemberRole::Voter, TIMEOUT).await.unwrap();
         }
         managers
     }
@@ -75,7 +75,7 @@ impl Site {
 }
 
 async fn propose(manager: &Manager, line: &'static str) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while let Err(error) = manager.log.propose(Bytes::from_static(line.as_bytes())).await {
         assert!(Instant::now() < deadline, "{error}");
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -83,12 +83,12 @@ async fn propose(manager: &Manager, line: &'static str) {
 }
 
 async fn until(manager: &Manager, what: &str, wanted: impl FnMut(&Status) -> bool) -> Status {
-    let found = manager.log.wait(PATIENCE, wanted).await;
+    let found = manager.log.wait(TIMEOUT, wanted).await;
     found.unwrap_or_else(|| panic!("{what}: {:?}", manager.log.status()))
 }
 
 async fn has(manager: &Manager, line: &str) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !manager.journal.has(line) {
         assert!(Instant::now() < deadline, "manager {} lacks {line}", manager.log.status().id);
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -130,7 +130,7 @@ async fn a_survivor_goes_on_alone_and_the_old_managers_are_no_second_truth() {
     assert!(matches!(again, Err(OpenError::Outdated { found: ClusterEpoch::FIRST, .. })), "{again:?}");
     wipe(&site.dir(2)).unwrap();
     let newcomer = site.open_with(Config { id: RaftId(4), ..known }).await.unwrap();
-    survivor.log.add(member(4), MemberRole::Voter, PATIENCE).await.unwrap();
+    survivor.log.add(member(4), MemberRole::Voter, TIMEOUT).await.unwrap();
     has(&newcomer, "before").await;
     has(&newcomer, "later").await;
     assert_eq!(newcomer.log.status().incarnation, second);
@@ -180,7 +180,7 @@ async fn a_leader_lost_in_the_midst_of_a_change_leaves_none_half_done() {
         assert!(leader.log.status().is_leader());
 
         let changing = leader.log.clone();
-        let change = tokio::spawn(async move { changing.add(member(4), MemberRole::Voter, PATIENCE).await });
+        let change = tokio::spawn(async move { changing.add(member(4), MemberRole::Voter, TIMEOUT).await });
         tokio::time::sleep(Duration::from_millis(pause)).await;
         site.network.unplug(RaftId(1));
         change.abort();
@@ -190,8 +190,8 @@ async fn a_leader_lost_in_the_midst_of_a_change_leaves_none_half_done() {
         let settled =
             |status: &Status| status.leader.as_ref().is_some_and(|by| by.id.0 != 1) && !status.joint;
         until(&managers[0], "another leads, and nothing is half done", settled).await;
-        let deadline = Instant::now() + PATIENCE;
-        while let Err(error) = managers[0].log.add(member(4), MemberRole::Voter, PATIENCE).await {
+        let deadline = Instant::now() + TIMEOUT;
+        while let Err(error) = managers[0].log.add(member(4), MemberRole::Voter, TIMEOUT).await {
             assert!(Instant::now() < deadline, "after {pause} ms: {error}");
         }
         let all = |status: &Status| status.voters.len() == 4 && !status.joint;
@@ -199,7 +199,7 @@ async fn a_leader_lost_in_the_midst_of_a_change_leaves_none_half_done() {
             until(manager, "all know of the change", all).await;
         }
         // The lost manager can also be removed, as soon as the others respond in time.
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while let Err(error) = managers[0].log.remove(RaftId(1)).await {
             assert!(
                 error == ChangeError::WouldLoseQuorum && Instant::now() < deadline,
@@ -229,7 +229,7 @@ async fn a_log_that_begins_with_a_state_from_elsewhere_goes_on_from_there_and_ta
     assert!(matches!(again, Err(OpenError::Start { .. })), "{again:?}");
 
     let one = site.open_with(config()).await.unwrap();
-    one.log.wait(PATIENCE, Status::is_leader).await.expect("it is alone");
+    one.log.wait(TIMEOUT, Status::is_leader).await.expect("it is alone");
     assert_eq!(one.log.status().incarnation, incarnation);
     let proposed = one.log.propose(Bytes::from_static(b"c")).await.unwrap();
     assert!(proposed.index > INDEX);
@@ -238,9 +238,9 @@ async fn a_log_that_begins_with_a_state_from_elsewhere_goes_on_from_there_and_ta
     // The initial state is still there after a restart, and reaches new members.
     site.close(one).await;
     let one = site.open_with(config()).await.unwrap();
-    one.log.wait(PATIENCE, Status::is_leader).await.expect("it is alone");
+    one.log.wait(TIMEOUT, Status::is_leader).await.expect("it is alone");
     let two = site.open_with(Config { incarnation, ..site.config(1002) }).await.unwrap();
-    one.log.add(member(1002), MemberRole::Voter, PATIENCE).await.unwrap();
+    one.log.add(member(1002), MemberRole::Voter, TIMEOUT).await.unwrap();
     two.log.read_index().await.unwrap();
     for manager in [&one, &two] {
         assert!(["a", "b", "c"].iter().all(|line| manager.journal.has(line)));

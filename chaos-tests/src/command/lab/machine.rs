@@ -128,7 +128,7 @@ mod tests {
         assert!(offset("").is_err() && offset("-").is_err() && offset("soon").is_err());
         assert!(
             format_clock_offset("n1", -90_000).ends_with("behind")
-                && format_clock_offset("n1", 0).ends_with("right")
+                && format_clock_offset("n1", 0).ends_with("in sync")
         );
     }
 }

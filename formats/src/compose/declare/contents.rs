@@ -33,7 +33,7 @@ pub(super) const CONTENT: &[Key<Source>] = &[
     ("driver", Rejected, "external secret stores are not supported; use `file` or `environment`"),
     ("driver_opts", Noted, "only applies to `driver`"),
     ("environment", Applied(variable), "an environment variable on the deploying machine"),
-    ("external", Applied(handled_elsewhere), "it exists already"),
+    ("external", Applied(handled_elsewhere), "it already exists"),
     ("file", Applied(file), "a file on the deploying machine"),
     ("labels", Applied(|from, into| into.labels.extend(from.labels())), ""),
     ("name", Applied(handled_elsewhere), "instead of `STACK_KEY`"),

@@ -107,7 +107,7 @@ pub(super) const NETWORK: &[Key<NetworkSpec>] = &[
     ("driver_opts", Applied(driver_opts), "the MTU; all networks are encrypted"),
     ("enable_ipv4", Applied(enable_ipv4), "`true`"),
     ("enable_ipv6", Noted, NO_IPV6),
-    ("external", Applied(handled_elsewhere), "the network exists already"),
+    ("external", Applied(handled_elsewhere), "the network already exists"),
     ("internal", Applied(|from, into| into.internal = from.flag()), ""),
     (
         "ipam",

@@ -200,6 +200,6 @@ mod tests {
     fn values_without_a_common_form_are_refused_with_both_places() {
         let clash = merged("deploy: {replicas: 1}", "deploy: [a]").expect_err("a clash");
         assert_eq!(clash.path, ["services", "a", "deploy"]);
-        assert!(clash.text.contains("a list, and a mapping in a.yaml:1"), "{}", clash.text);
+        assert!(clash.text.contains("a list with a mapping in a.yaml:1"), "{}", clash.text);
     }
 }

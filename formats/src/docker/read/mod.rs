@@ -241,7 +241,7 @@ mod tests {
             (
                 "/TaskTemplate/Placement",
                 json!({ "Constraints": ["disk==ssd"] }),
-                "Constraints[0]: constraint key `disk` is not known",
+                "Constraints[0]: unknown constraint key `disk`",
             ),
             ("/TaskTemplate/Runtime", json!("plugin"), "TaskTemplate.Runtime: invalid value `plugin`"),
             ("/TaskTemplate/ContainerSpec", json!(null), "ContainerSpec: required"),
@@ -296,7 +296,7 @@ mod tests {
         for json in [json!({ "Global": {}, "Replicated": {} }), json!({ "global-job": {} })] {
             assert!(refused(&with("/Mode", json)).contains("exactly one mode"));
         }
-        assert!(refused(&with("/name", json!("db"))).contains("given twice"));
+        assert!(refused(&with("/name", json!("db"))).contains("specified twice"));
     }
 
     #[test]
@@ -321,6 +321,9 @@ mod tests {
         assert_eq!(notes.len(), 2);
         let bridge = json!({ "Name": "bridge", "Driver": "bridge", "Scope": "local", "EnableIPv6": true });
         let refused = network(&bridge).expect_err("there are only overlays").to_string();
-        assert!(refused.contains("Driver: `bridge`") && refused.contains("EnableIPv6"), "{refused}");
+        assert!(
+            refused.contains("Driver: invalid value `bridge`") && refused.contains("EnableIPv6"),
+            "{refused}"
+        );
     }
 }

@@ -31,8 +31,8 @@ fn start_on_wildcard(authority: &Arc<Authority>, number: u8, ingress: IpAddr, so
 fn connect(from: IpAddr, to: SocketAddr) -> TcpStream {
     let socket = socket2::Socket::new(socket2::Domain::for_address(to), socket2::Type::STREAM, None).unwrap();
     socket.bind(&SocketAddr::new(from, 0).into()).unwrap();
-    socket.connect_timeout(&to.into(), PATIENCE).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.connect_timeout(&to.into(), TIMEOUT).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket.into()
 }
 
@@ -80,7 +80,7 @@ fn published_ports_serve_both_families_also_with_an_inherited_ipv4_socket() {
         let container = machine.join(&table).await;
         serve(&container, "zero");
         let udp_task = container.run(|| UdpSocket::bind("0.0.0.0:80").unwrap()).unwrap();
-        udp_task.set_read_timeout(Some(PATIENCE)).unwrap();
+        udp_task.set_read_timeout(Some(TIMEOUT)).unwrap();
         let udp = PublishedPort { protocol: Protocol::Udp, ..ports[0].clone() };
         let proxied = PublishedPort { port: 9090, proxy_protocol: true, ..ports[0].clone() };
         table.ports = vec![ports[0].clone(), udp, proxied];
@@ -100,7 +100,7 @@ fn published_ports_serve_both_families_also_with_an_inherited_ipv4_socket() {
         assert_eq!(header, expected);
 
         let client = UdpSocket::bind((ipv6(2), 0)).unwrap();
-        client.set_read_timeout(Some(PATIENCE)).unwrap();
+        client.set_read_timeout(Some(TIMEOUT)).unwrap();
         // Being connected, it accepts the response only from this address.
         client.connect((ipv6(1), PORT)).unwrap();
         client.send(b"ping").unwrap();

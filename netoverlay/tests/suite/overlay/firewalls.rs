@@ -273,7 +273,7 @@ fn the_egress_probe_finds_the_cause_and_leaves_nothing() {
             while dns.recv_from(&mut [0; 512]).and_then(|(_, from)| dns.send_to(b"x", from)).is_ok() {}
         });
         let probe = async |address: Ipv4Addr, port| {
-            host::probe_egress((address, port).into(), PATIENCE).await.unwrap()
+            host::probe_egress((address, port).into(), TIMEOUT).await.unwrap()
         };
         sh(DOCKER);
         let state =

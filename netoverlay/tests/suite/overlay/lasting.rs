@@ -76,7 +76,7 @@ fn no_client_is_refused_while_a_stopping_daemon_is_replaced() {
         eventually("the port is published", async || visit(0, 10).await.is_ok()).await;
         let knock = |node| {
             let stream = TcpStream::connect((underlay(node), PORT)).unwrap();
-            stream.set_read_timeout(Some(PATIENCE)).unwrap();
+            stream.set_read_timeout(Some(TIMEOUT)).unwrap();
             stream
         };
         let mut before = knock(0);

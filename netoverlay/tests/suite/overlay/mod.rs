@@ -45,7 +45,7 @@ use tokio::sync::mpsc;
 const CLIENT: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 9);
 const VIP: Ipv4Addr = Ipv4Addr::new(10, 50, 0, 100);
 const PORT: u16 = 8080;
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 fn net() -> NetworkId {
     NetworkId::new(0x50).unwrap()
@@ -281,8 +281,8 @@ fn serve(container: &Netns, name: &str) {
 }
 
 fn dial(from: &Netns, to: Ipv4Addr) -> io::Result<TcpStream> {
-    let stream = from.run(|| TcpStream::connect_timeout(&(to, 80).into(), PATIENCE)).unwrap()?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let stream = from.run(|| TcpStream::connect_timeout(&(to, 80).into(), TIMEOUT)).unwrap()?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     Ok(stream)
 }
 
@@ -313,8 +313,8 @@ async fn visit(node: u8, bytes: usize) -> io::Result<String> {
     let stream = tokio::task::spawn_blocking(move || {
         let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None)?;
         socket.bind(&SocketAddr::from((CLIENT, 0)).into())?;
-        socket.connect_timeout(&SocketAddr::from((underlay(node), PORT)).into(), PATIENCE)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.connect_timeout(&SocketAddr::from((underlay(node), PORT)).into(), TIMEOUT)?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
         let mut stream = socket.into();
         let greeting = greeting(&mut stream)?;
         echo(&mut stream, bytes);
@@ -331,7 +331,7 @@ fn ping(from: &Netns, to: Ipv4Addr) -> bool {
         })
         .unwrap()
         .unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let request = [8, 0, 0, 0, 0, 0, 0, 1, b'p', b'i', b'n', b'g'];
     socket.send_to(&request, &SocketAddr::V4(SocketAddrV4::new(to, 0)).into()).unwrap();
     let mut reply = [0; 64];
@@ -347,7 +347,7 @@ fn question(name: &str, kind: RecordType) -> Vec<u8> {
 /// Sends a DNS query as a container does; the returned socket receives the response.
 fn ask(from: &Netns, question: &[u8]) -> UdpSocket {
     let socket = from.run(|| UdpSocket::bind("0.0.0.0:0").unwrap()).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket.connect("127.0.0.11:53").unwrap();
     socket.send(question).unwrap();
     socket
@@ -359,7 +359,7 @@ fn resolve(from: &Netns, name: &str, kind: RecordType) -> (ResponseCode, Vec<Str
     let mut reply = [0; 1500];
     let length = ask(from, &question).recv(&mut reply).unwrap();
     let by_udp = Message::from_vec(&reply[..length]).unwrap();
-    let stream = from.run(|| TcpStream::connect_timeout(&([127, 0, 0, 11], 53).into(), PATIENCE)).unwrap();
+    let stream = from.run(|| TcpStream::connect_timeout(&([127, 0, 0, 11], 53).into(), TIMEOUT)).unwrap();
     let mut stream = stream.unwrap();
     stream.write_all(&(question.len() as u16).to_be_bytes()).unwrap();
     stream.write_all(&question).unwrap();

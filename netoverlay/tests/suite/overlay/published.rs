@@ -38,7 +38,7 @@ fn published_ports_answer_on_every_node_and_show_the_clients_address() {
         none.ports.clear();
         machines[0].overlay.apply(none).await.unwrap();
         eventually("the port is closed", async || {
-            TcpStream::connect_timeout(&(underlay(0), PORT).into(), PATIENCE).is_err()
+            TcpStream::connect_timeout(&(underlay(0), PORT).into(), TIMEOUT).is_err()
         })
         .await;
         assert!(machines[0].overlay.apply(wider).await.is_err(), "an older table is refused");
@@ -145,7 +145,7 @@ fn published_udp_ports_answer_on_every_node_and_show_the_clients_address() {
                 let mut who = String::new();
                 for question in [&b""[..], b"?", &[b'x'; 1900]] {
                     client.send(question).await.unwrap();
-                    let received = tokio::time::timeout(PATIENCE, client.recv(&mut buffer)).await;
+                    let received = tokio::time::timeout(TIMEOUT, client.recv(&mut buffer)).await;
                     let length = received.expect("the task answers").unwrap();
                     let (greeting, rest) = buffer[..length].split_at(length - question.len());
                     assert_eq!(rest, question);
@@ -337,7 +337,7 @@ fn a_connection_without_data_moves_to_another_task_when_its_node_vanishes() {
             assert!(visit.await.unwrap().unwrap().starts_with("two"));
         }
         let took = started.elapsed();
-        assert!(took < PATIENCE, "took {took:?}");
+        assert!(took < TIMEOUT, "took {took:?}");
         drop(taken);
         links.ensure_address("lo", underlay(1).into(), 32).await.unwrap();
         purge(machines).await;

@@ -97,17 +97,17 @@ fn a_conversation_outlives_a_silence_and_ends_when_the_managers_give_the_node_up
 fn a_node_waits_for_packets_in_flight_but_not_from_silent_nodes() {
     on_a_host(|links| async move {
         let (machines, _containers) = cluster(3).await;
-        let settled = async |patience: Duration| {
+        let settled = async |time_limit: Duration| {
             let started = Instant::now();
-            machines[0].overlay.settle(patience).await;
+            machines[0].overlay.settle(time_limit).await;
             started.elapsed()
         };
-        let took = settled(PATIENCE).await;
-        assert!(took < PATIENCE, "took {took:?}: a mark did not come back");
+        let took = settled(TIMEOUT).await;
+        assert!(took < TIMEOUT, "took {took:?}: a mark did not come back");
         // The unresponsive node is abandoned as soon as it becomes suspect, before the timeout.
         links.remove_address("lo", underlay(2).into(), 32).await.unwrap();
-        let took = settled(PATIENCE).await;
-        assert!(took < PATIENCE, "took {took:?}");
+        let took = settled(TIMEOUT).await;
+        assert!(took < TIMEOUT, "took {took:?}");
         links.ensure_address("lo", underlay(2).into(), 32).await.unwrap();
         purge(machines).await;
     });
@@ -142,7 +142,7 @@ fn a_connection_under_way_to_a_leaving_task_goes_elsewhere_when_its_node_vanishe
         }
         // A SYN is retransmitted after one second, and again after three.
         let took = started.elapsed();
-        assert!(took < PATIENCE, "took {took:?}");
+        assert!(took < TIMEOUT, "took {took:?}");
         links.ensure_address("lo", underlay(1).into(), 32).await.unwrap();
         purge(machines).await;
     });
@@ -186,7 +186,7 @@ fn a_connection_by_a_published_port_outlives_a_silence() {
         only.ports[0].backends.remove(0);
         apply_everywhere(&machines, &only).await;
         let mut stream = TcpStream::connect((underlay(0), PORT)).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         assert!(greeting(&mut stream).unwrap().starts_with("one"));
         while machines[0].events.try_recv().is_ok() {}
 

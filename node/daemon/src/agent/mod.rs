@@ -32,8 +32,6 @@ mod usage;
 mod volume_reports;
 mod volumes;
 
-pub(crate) use task_runner::NAME_LABEL;
-
 use crate::activity::Activity;
 use crate::gateway::{self, GatewayReconciler};
 use crate::host::HostServices;

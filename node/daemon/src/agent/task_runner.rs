@@ -61,8 +61,7 @@ pub type NetworkAddresses = Vec<(NetworkId, Ipv4Addr)>;
 const NETWORK_LABEL: &str = "rswarm.network.";
 const DNS_LABEL: &str = "rswarm.dns.";
 const DNS_PORT: u16 = 53;
-/// The label with the name of the container's task.
-pub const NAME_LABEL: &str = "rswarm.task";
+pub use executor::NAME_LABEL;
 /// The label with the time of the container's creation, in milliseconds since the Unix epoch.
 pub const CREATED_LABEL: &str = "rswarm.created";
 

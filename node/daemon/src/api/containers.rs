@@ -54,7 +54,7 @@ impl pb::containers_server::Containers for Containers {
         }
         for container in response.containers.iter_mut().filter(|_| sizes) {
             let (executor, id) = (self.daemon.host_services.executor.clone(), container.task.clone());
-            container.layer_bytes = super::volumes::measure(move || executor.layer_bytes(&id)).await;
+            container.layer_bytes = super::volumes::walk_tree(move || executor.layer_bytes(&id)).await;
         }
         if usage {
             let host = &self.daemon.host_services;

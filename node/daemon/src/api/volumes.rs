@@ -63,13 +63,13 @@ pub async fn add_sizes(volumes: &mut [pb::Volume]) {
     for volume in volumes.iter_mut().filter(|volume| volume.options.is_empty()) {
         let path = std::path::PathBuf::from(&volume.path);
         if host_path::ensure_responsive(&path).await.is_ok() {
-            volume.size_bytes = measure(move || Some(sync::usage(&path).ok()?.bytes)).await;
+            volume.size_bytes = walk_tree(move || Some(sync::usage(&path).ok()?.bytes)).await;
         }
     }
 }
 
 /// Runs a function that walks a file tree. Only one runs at a time, however many clients ask.
-pub async fn measure(walk: impl FnOnce() -> Option<u64> + Send + 'static) -> Option<u64> {
+pub async fn walk_tree(walk: impl FnOnce() -> Option<u64> + Send + 'static) -> Option<u64> {
     static RUNNING: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(1);
     let permit = RUNNING.acquire().await.ok()?;
     let walk = move || {

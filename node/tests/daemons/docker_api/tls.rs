@@ -1,6 +1,6 @@
 //! The port for Docker's clients on other machines.
 
-use crate::room::{Node, PATIENCE, Room};
+use crate::room::{Node, Room, TIMEOUT};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use std::fs;
@@ -48,7 +48,7 @@ fn answer(node: &Node<'_>, root: &str, client: Option<&Identity>) -> Option<Stri
     let name = ServerName::try_from("127.0.0.1").expect("an address");
     let client = rustls::ClientConnection::new(Arc::new(config), name).expect("a client");
     let stream = node.room.netns.run(|| TcpStream::connect("127.0.0.1:2376")).expect("the namespace").ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).expect("a time other than 0");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a time other than 0");
     let mut stream = rustls::StreamOwned::new(client, stream);
     stream.write_all(b"GET /version HTTP/1.0\r\n\r\n").ok()?;
     let mut answer = Vec::new();

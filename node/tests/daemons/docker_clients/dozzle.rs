@@ -1,7 +1,7 @@
 //! Dozzle: the output of containers in a browser, with their use of resources, and a terminal.
 
 use super::{container, create, now, running, with_client};
-use crate::room::{PATIENCE, Room, cluster};
+use crate::room::{Room, TIMEOUT, cluster};
 use bollard::Docker;
 use bollard::exec::StartExecResults;
 use bollard::models::ExecConfig;
@@ -62,14 +62,14 @@ async fn output(docker: &Docker, id: &str) {
         ..Default::default()
     };
     let mut lines = pin!(docker.logs(id, Some(options)));
-    let line = timeout(PATIENCE, lines.try_next()).await.expect("it comes in time").expect("a whole line");
+    let line = timeout(TIMEOUT, lines.try_next()).await.expect("it comes in time").expect("a whole line");
     let line = line.expect("there is output").to_string();
     let (time, text) = line.split_once(' ').expect("a time and a text");
     assert!(time.ends_with('Z') && !text.is_empty(), "{line}");
 
     let mut stats = pin!(docker.stats(id, None));
     for _ in 0..2 {
-        let next = timeout(PATIENCE, stats.try_next()).await.expect("they come in time").expect("numbers");
+        let next = timeout(TIMEOUT, stats.try_next()).await.expect("they come in time").expect("numbers");
         let memory = next.and_then(|next| next.memory_stats).expect("the container runs");
         assert!(memory.usage > Some(0));
     }
@@ -86,7 +86,7 @@ async fn terminal(docker: &Docker, id: &str) {
     let started = docker.start_exec(&exec, None).await.expect("it starts");
     let StartExecResults::Attached { mut output, input: _input } = started else { panic!("it is detached") };
     docker.resize_exec(&exec, ResizeExecOptions { h: 40, w: 100 }).await.expect("it has a terminal");
-    let line = timeout(PATIENCE, output.try_next()).await.expect("it comes in time").expect("text");
+    let line = timeout(TIMEOUT, output.try_next()).await.expect("it comes in time").expect("text");
     assert!(line.is_some(), "the program has ended");
 }
 
@@ -96,7 +96,7 @@ async fn life(docker: &Docker, id: &str, begun: String) {
     let mut events = pin!(docker.events(Some(options)));
     let mut actions: Vec<String> = Vec::new();
     while actions.last().is_none_or(|last| last != "destroy") {
-        let event = timeout(PATIENCE, events.try_next()).await.expect("it comes in time").expect("an event");
+        let event = timeout(TIMEOUT, events.try_next()).await.expect("it comes in time").expect("an event");
         let event = event.expect("the stream goes on");
         if event.actor.and_then(|actor| actor.id).as_deref() == Some(id) {
             actions.extend(event.action);

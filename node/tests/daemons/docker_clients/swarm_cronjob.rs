@@ -2,7 +2,7 @@
 //! count up.
 
 use super::{accepted, create, filters, now, tasks, until, version, with_client};
-use crate::room::{PATIENCE, Room, cluster};
+use crate::room::{Room, TIMEOUT, cluster};
 use bollard::Docker;
 use bollard::models::{Service, ServiceSpecModeReplicated, TaskState};
 use bollard::query_parameters::{EventsOptions, ListServicesOptions, UpdateServiceOptions};
@@ -66,7 +66,7 @@ async fn change(docker: &Docker, begun: String) {
         EventsOptions { since: Some(begun), filters: filters(&[("type", "service")]), ..Default::default() };
     let mut events = pin!(docker.events(Some(options)));
     loop {
-        let event = timeout(PATIENCE, events.try_next()).await.expect("it comes in time").expect("an event");
+        let event = timeout(TIMEOUT, events.try_next()).await.expect("it comes in time").expect("an event");
         let actor = event.and_then(|event| event.actor).expect("the stream goes on");
         let attributes = actor.attributes.expect("attributes");
         assert_eq!(attributes["name"], "job");

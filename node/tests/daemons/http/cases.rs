@@ -1,7 +1,7 @@
 //! Traefik labels and WebSockets, as used in real deployments.
 
 use super::ask;
-use crate::room::{Node, PATIENCE, Room};
+use crate::room::{Node, Room, TIMEOUT};
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -86,7 +86,7 @@ fn a_web_socket_outlives_a_hundred_routes_and_the_daemon() {
 
     let open = || -> std::io::Result<TcpStream> {
         let mut stream = TcpStream::connect("127.0.0.1:80")?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         let head = "GET / HTTP/1.1\r\nHost: a.test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
         stream.write_all(head.as_bytes())?;
         let mut answer = BufReader::new(stream.try_clone()?);

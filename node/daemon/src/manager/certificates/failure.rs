@@ -65,7 +65,7 @@ mod tests {
                 serde_json::json!({ "type": format!("urn:ietf:params:acme:error:{kind}"), "detail": detail });
             let error = Error::Api(serde_json::from_value(problem).expect("a problem"));
             let found = order_error(&anyhow::Error::new(error).context("x"), Some(Duration::from_secs(9)))
-                .expect("a setback");
+                .expect("a failure");
             assert_eq!(
                 (found.for_all, found.is_transient, found.is_final),
                 (for_all, is_transient, is_final),
