@@ -38,7 +38,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .btree_map(".")
         .bytes(".")
         // Their bytes may be secret.
-        .skip_debug(["rswarm.v1.Payload", "rswarm.v1.PayloadPiece", "rswarm.v1.AddPayloadRequest"])
+        .skip_debug(["rswarm.v1.Payload", "rswarm.v1.PayloadChunk", "rswarm.v1.AddPayloadRequest"])
         .compile_fds(descriptors)?;
     Ok(())
 }

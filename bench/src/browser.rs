@@ -102,8 +102,8 @@ impl Browser {
         let commands = commands.context("a new process has an input")?;
         let mut browser = Self { process, commands, answers, last: 0, session: String::new() };
         browser.attach().with_context(|| {
-            let said = fs::read_to_string(&log).unwrap_or_default();
-            format!("{PROGRAM} does not start: {}", said.lines().last().unwrap_or_default())
+            let message = fs::read_to_string(&log).unwrap_or_default();
+            format!("{PROGRAM} does not start: {}", message.lines().last().unwrap_or_default())
         })?;
         Ok(browser)
     }
@@ -138,16 +138,16 @@ impl Browser {
         let end = Instant::now() + WAIT_TIMEOUT;
         loop {
             let left = end.saturating_duration_since(Instant::now());
-            let mut answer =
+            let mut response =
                 self.answers.recv_timeout(left).with_context(|| format!("no response to {method}"))?;
             // This is a late response to an earlier command.
-            if answer["id"] != self.last {
+            if response["id"] != self.last {
                 continue;
             }
-            if let Some(error) = answer.get("error") {
+            if let Some(error) = response.get("error") {
                 bail!("{method}: {}", error["message"]);
             }
-            return Ok(answer["result"].take());
+            return Ok(response["result"].take());
         }
     }
 
@@ -177,11 +177,11 @@ impl Browser {
     /// If the expression throws, or the page is left meanwhile.
     pub fn evaluate(&mut self, expression: &str) -> Result<Value> {
         let params = json!({ "expression": expression, "returnByValue": true, "awaitPromise": true });
-        let mut told = self.call("Runtime.evaluate", params)?;
-        if let Some(thrown) = told.get("exceptionDetails") {
+        let mut report = self.call("Runtime.evaluate", params)?;
+        if let Some(thrown) = report.get("exceptionDetails") {
             bail!("`{expression}` fails: {}", thrown["exception"]["description"]);
         }
-        Ok(told["result"]["value"].take())
+        Ok(report["result"]["value"].take())
     }
 
     /// Waits until an expression in the page is true.
@@ -192,16 +192,16 @@ impl Browser {
         let end = Instant::now() + WAIT_TIMEOUT;
         loop {
             // During navigation, there is no document.
-            let told = self.evaluate(expression);
-            if matches!(told, Ok(Value::Bool(true))) {
+            let report = self.evaluate(expression);
+            if matches!(report, Ok(Value::Bool(true))) {
                 return Ok(());
             }
             if Instant::now() > end {
-                let shown = self.evaluate("document.body.innerText").unwrap_or_default();
+                let rendered = self.evaluate("document.body.innerText").unwrap_or_default();
                 bail!(
-                    "`{expression}` is {told:?} after {} s; the page shows:\n{}",
+                    "`{expression}` is {report:?} after {} s; the page shows:\n{}",
                     WAIT_TIMEOUT.as_secs(),
-                    shown.as_str().unwrap_or_default()
+                    rendered.as_str().unwrap_or_default()
                 );
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -256,9 +256,9 @@ impl Browser {
 impl Drop for Browser {
     fn drop(&mut self) {
         self.session.clear();
-        let asked = self.call("Browser.close", json!({}));
+        let requested = self.call("Browser.close", json!({}));
         let end = Instant::now() + EXIT_TIMEOUT;
-        while asked.is_ok() && Instant::now() < end {
+        while requested.is_ok() && Instant::now() < end {
             if matches!(self.process.try_wait(), Ok(Some(_))) {
                 return;
             }

@@ -38,7 +38,7 @@ pub enum End {
 impl End {
     pub const ALL: &[Self] = &[Self::Killed, Self::Off, Self::Asked];
 
-    fn words(self) -> &'static str {
+    fn message(self) -> &'static str {
         match self {
             Self::Killed => "kill -9 of the leader",
             Self::Off => "power off of the leader",
@@ -100,21 +100,22 @@ impl Account {
 pub async fn run(site: &Site, ends: &[End], trials: usize) -> Result<Vec<Figure>> {
     let (mut figures, mut account) = (Vec::new(), Account::default());
     for end in ends {
-        let words = end.words();
-        let (mut gaps, mut refused) = (Samples::default(), Samples::default());
+        let message = end.message();
+        let (mut gaps, mut rejected) = (Samples::default(), Samples::default());
         for number in 1..=trials {
             let mark = format!("{MARK}{end:?}-{number}-").to_lowercase();
-            let trial = trial(site, *end, &mark).await.with_context(|| format!("{words}, trial {number}"))?;
+            let trial =
+                trial(site, *end, &mark).await.with_context(|| format!("{message}, trial {number}"))?;
             note(&format!(
-                "{words}, {number} of {trials}: no write for {:.0} ms, {} acknowledged, {} refused, {} lost, {} not \
+                "{message}, {number} of {trials}: no write for {:.0} ms, {} acknowledged, {} refused, {} lost, {} not \
                  linearizable",
                 trial.gap, trial.acknowledged, trial.refused, trial.lost, trial.impossible
             ));
             gaps.push(trial.gap);
-            refused.push(trial.refused as f64);
+            rejected.push(trial.refused as f64);
             account.note(trial);
         }
-        figures.extend(figures_of(*end, &gaps, &refused));
+        figures.extend(figures_of(*end, &gaps, &rejected));
     }
     let there = read(site, MARK).await.context("in the end")?;
     let gone = account.kept.difference(&there).count();
@@ -126,7 +127,7 @@ pub async fn run(site: &Site, ends: &[End], trials: usize) -> Result<Vec<Figure>
     Ok(figures)
 }
 
-fn figures_of(end: End, gaps: &Samples, refused: &Samples) -> impl Iterator<Item = Figure> + use<> {
+fn figures_of(end: End, gaps: &Samples, rejected: &Samples) -> impl Iterator<Item = Figure> + use<> {
     let of = |goal, what, of, target: Option<&'static str>| {
         let figure = Figure::new(goal, what, of, gaps, "ms");
         figure.map(|figure| target.map_or(figure.clone(), |target| figure.target(target)))
@@ -146,7 +147,7 @@ fn figures_of(end: End, gaps: &Samples, refused: &Samples) -> impl Iterator<Item
                 "raft.handover.refused",
                 "writes refused meanwhile, of all trials",
                 Of::Sum,
-                refused,
+                rejected,
                 "count",
             ),
         ],
@@ -179,8 +180,8 @@ async fn trial(site: &Site, end: End, mark: &str) -> Result<Trial> {
     reads.flows(Instant::now(), 5, WAIT_TIMEOUT).await.context("reads after the cut")?;
 
     let shots = writes.shots();
-    for (words, count) in writes.errors().into_iter().chain(reads.errors()) {
-        note(&format!("refused {count} times: {words}"));
+    for (message, count) in writes.errors().into_iter().chain(reads.errors()) {
+        note(&format!("refused {count} times: {message}"));
     }
     drop((writes, reads));
     let start = if end == End::Off { Lab::start } else { Lab::daemon_start };
@@ -192,8 +193,8 @@ async fn trial(site: &Site, end: End, mark: &str) -> Result<Trial> {
     let last = read(site, mark).await.context("after the trial")?;
     let lost = history.lost(&last);
     let impossible = history.violations();
-    for words in lost.iter().map(|name| format!("lost: {name}")).chain(impossible.clone()) {
-        note(&words);
+    for message in lost.iter().map(|name| format!("lost: {name}")).chain(impossible.clone()) {
+        note(&message);
     }
     let kept = history.newest().context("nothing was acknowledged")?;
     forget(site, &nodes, mark, &kept).await?;

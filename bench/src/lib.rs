@@ -319,8 +319,8 @@ async fn interrupt() -> anyhow::Error {
     anyhow::anyhow!("interrupted; the lab is removed")
 }
 
-fn note(words: &str) {
-    eprintln!("{words}");
+fn note(message: &str) {
+    eprintln!("{message}");
 }
 
 /// A service of the built-in image that runs `command`, or the image's own command if it is empty.

@@ -77,8 +77,8 @@ impl Stream {
             async move {
                 let begun = Instant::now();
                 match tokio::time::timeout(WRITE, client.control.list_nodes(pb::ListNodesRequest {})).await {
-                    Ok(Ok(answer)) => {
-                        history.seen(begun, &marked(&answer.into_inner().nodes, &mark));
+                    Ok(Ok(response)) => {
+                        history.seen(begun, &marked(&response.into_inner().nodes, &mark));
                         Ok(())
                     }
                     Ok(Err(status)) => Err(status.message().to_owned()),
@@ -94,7 +94,7 @@ impl Stream {
             let address = SocketAddr::from((addresses[number % addresses.len()], port));
             async move {
                 match tokio::time::timeout(GET, get(address)).await {
-                    Ok(answer) => answer.map_err(|error| format!("{error:#}")),
+                    Ok(response) => response.map_err(|error| format!("{error:#}")),
                     Err(_) => Err(format!("no answer in {} s", GET.as_secs())),
                 }
             }
@@ -117,13 +117,14 @@ impl Stream {
             tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Burst);
             for number in 0.. {
                 tick.tick().await;
-                let (kept, output, answer) = (kept.clone(), output.clone(), request(number));
+                let (kept, output, response) = (kept.clone(), output.clone(), request(number));
                 under_way.spawn(async move {
                     let sent = Instant::now();
-                    let answer = answer.await;
-                    let shot = Shot { sent, done: Instant::now(), ok: answer.is_ok() };
-                    if let Err(words) = answer {
-                        *output.lock().unwrap_or_else(PoisonError::into_inner).entry(words).or_insert(0) += 1;
+                    let response = response.await;
+                    let shot = Shot { sent, done: Instant::now(), ok: response.is_ok() };
+                    if let Err(message) = response {
+                        *output.lock().unwrap_or_else(PoisonError::into_inner).entry(message).or_insert(0) +=
+                            1;
                     }
                     kept.lock().unwrap_or_else(PoisonError::into_inner).push(shot);
                 });

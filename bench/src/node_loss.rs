@@ -129,8 +129,8 @@ async fn trial(site: &Site, victim: &str) -> Result<Trial> {
     // Requests in flight get time to finish.
     tokio::time::sleep(Duration::from_secs(3)).await;
     let shots = stream.shots();
-    for (words, count) in stream.errors() {
-        note(&format!("failed {count} times: {words}"));
+    for (message, count) in stream.errors() {
+        note(&format!("failed {count} times: {message}"));
     }
     drop(stream);
     site.with(victim, Lab::start).await?;

@@ -44,22 +44,22 @@ pub async fn run(site: &Site, trials: usize) -> Result<Vec<Figure>> {
     let mut docker = Docker::connect(site, &node).await?;
     let [mut took, mut sizes, mut scrapes, mut entries] = [(); 4].map(|()| Samples::default());
     for _ in 0..trials {
-        let (begun, asked) = (Spent::now(site, &node)?, Instant::now());
+        let (begun, requested) = (Spent::now(site, &node)?, Instant::now());
         let text = docker.get("/metrics").await?.collect().await.context("the metrics break off")?.to_bytes();
-        took.push(asked.elapsed().as_secs_f64() * 1e3);
+        took.push(requested.elapsed().as_secs_f64() * 1e3);
         tokio::time::sleep(PAUSE).await;
         scrapes.push(begun.cost_ms(site, &node, alone)? / SCRAPE_EVERY_MS * 100.0);
         sizes.push(check(&text)?);
     }
 
     let mut client = site.client(&node).await?;
-    let ask = pb::UseRequest { tasks: true, ..Default::default() };
+    let query = pb::UseRequest { tasks: true, ..Default::default() };
     for _ in 0..trials {
         let begun = Spent::now(site, &node)?;
-        let request = pb::UsageRequest { nodes: vec![site.id(&node)?.to_owned()], ask: Some(ask) };
-        let answer = client.insight.usage(request).await.context("cannot measure the tasks")?.into_inner();
+        let request = pb::UsageRequest { nodes: vec![site.id(&node)?.to_owned()], ask: Some(query) };
+        let response = client.insight.usage(request).await.context("cannot measure the tasks")?.into_inner();
         let measured =
-            answer.nodes.first().and_then(|node| node.r#use.as_ref()).map_or(0, |all| all.each.len());
+            response.nodes.first().and_then(|node| node.r#use.as_ref()).map_or(0, |all| all.each.len());
         ensure!(measured >= TASKS as usize, "only {measured} tasks are measured");
         // Each response needs two measurements.
         entries.push(begun.cost_ms(site, &node, alone)? / 2.0 / HISTORY_EVERY_MS * 100.0);
@@ -94,8 +94,8 @@ pub async fn run(site: &Site, trials: usize) -> Result<Vec<Figure>> {
 
 /// Checks that a text has the metrics of all tasks. Returns its compressed size in kB.
 fn check(text: &[u8]) -> Result<f64> {
-    let words = std::str::from_utf8(text).context("the metrics are no text")?;
-    let lines = words.lines().filter(|line| line.starts_with("container_memory_usage_bytes{"));
+    let message = std::str::from_utf8(text).context("the metrics are no text")?;
+    let lines = message.lines().filter(|line| line.starts_with("container_memory_usage_bytes{"));
     let tasks = lines.filter(|line| line.contains(SERVICE)).count();
     ensure!(tasks == TASKS as usize, "there are metrics of {tasks} tasks");
     let mut small = GzEncoder::new(Vec::new(), Compression::default());
@@ -111,7 +111,7 @@ pub(super) struct Spent {
 
 impl Spent {
     pub(super) fn now(site: &Site, node: &str) -> Result<Self> {
-        Ok(Self { at: Instant::now(), used: processor_time(site.daemon(node)?)? })
+        Ok(Self { at: Instant::now(), used: cpu_time(site.daemon(node)?)? })
     }
 
     /// The fraction of one CPU used since the snapshot.
@@ -128,7 +128,7 @@ impl Spent {
 }
 
 /// The CPU time of a process, with higher resolution than the ticks in `/proc`.
-fn processor_time(pid: i32) -> Result<Duration> {
+fn cpu_time(pid: i32) -> Result<Duration> {
     let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
     // SAFETY: each call only writes the variable that it is given.
     let is_read = unsafe {

@@ -84,12 +84,12 @@ fn count(state: &State) -> usize {
 fn raft_member_of(state: &State, base: &Path) -> Result<(LogLocation, Member)> {
     let cluster = state.cluster().context("a state without a cluster")?;
     let me = state.nodes().find(|node| node.role == Role::Manager).context("a state without a manager")?;
-    let seat = me.raft.context("a manager without a seat")?.0;
+    let member_id = me.raft.context("a manager without a seat")?.0;
     let state_dir = base.join("restart");
     std::fs::create_dir_all(&state_dir).with_context(|| format!("cannot create {}", state_dir.display()))?;
-    let incarnation = ClusterEpoch::FIRST;
-    let place = LogLocation { state_dir, seat, cluster: cluster.id, incarnation, patient: false };
-    let member = Member { id: RaftId(seat), addr: me.addr.clone(), node: me.id.to_string() };
+    let epoch = ClusterEpoch::FIRST;
+    let place = LogLocation { state_dir, member_id, cluster: cluster.id, epoch, patient: false };
+    let member = Member { id: RaftId(member_id), addr: me.addr.clone(), node: me.id.to_string() };
     Ok((place, member))
 }
 
@@ -105,7 +105,7 @@ fn dialer(node: &str) -> Result<Arc<Dialer>> {
 
 /// Writes the files of a stopped manager: a snapshot of `state`, and reports of its tasks in the log.
 async fn prepare(place: &LogLocation, member: &Member, state: &State, dialer: &Arc<Dialer>) -> Result<()> {
-    log_identity::claim(&place.state_dir, place.seat)?;
+    log_identity::claim(&place.state_dir, place.member_id)?;
     let (config, me, begun) = (place.config(), member.clone(), state.clone());
     let begin = move || begin_with(&config, &me, begun.index(), frozen(begun));
     tokio::task::spawn_blocking(begin).await.context("cannot initialize the log")??;

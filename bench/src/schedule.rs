@@ -4,7 +4,7 @@
 use super::figure::{Figure, Of, Samples};
 use super::note;
 use anyhow::{Context, Result, ensure};
-use rswarm_control::admission::{self, Answer, Init, NetworkSpec, Request};
+use rswarm_control::admission::{self, Init, NetworkSpec, Request, RequestResult};
 use rswarm_control::liveness::Heartbeats;
 use rswarm_control::model::{
     Affinity, AffinityRule, Availability, ContainerSpec, Description, Health, JoinTokens, Meta, Node,
@@ -213,8 +213,8 @@ fn create_in(
     task.resources.reservations = Resources { nano_cpus: 10_000_000, memory_bytes: 16 << 20 };
     rules(task, number);
     let request = Request::CreateService { spec, networks };
-    let (changes, answer) = admission::admit(state, &request, NOW)?;
-    ensure!(matches!(answer, Answer::Service(_)), "no service was made");
+    let (changes, response) = admission::admit(state, &request, NOW)?;
+    ensure!(matches!(response, RequestResult::Service(_)), "no service was made");
     commit(state, changes)
 }
 

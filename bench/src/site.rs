@@ -50,7 +50,11 @@ impl Site {
             ..Options::new(std::env::current_exe().context("cannot find the file of this program")?)
         };
         let lab = blocking(move || {
-            Lab::up_with(&options, &mut |node, words| super::note(&format!("{node}: {words}")), &interrupted)
+            Lab::up_with(
+                &options,
+                &mut |node, message| super::note(&format!("{node}: {message}")),
+                &interrupted,
+            )
         });
         let lab = Arc::new(lab.await?);
         let names = lab.names()?;

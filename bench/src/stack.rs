@@ -74,8 +74,8 @@ async fn rswarm(site: &Site, node: &str, words: &[&str]) -> Result<f64> {
     let begun = Instant::now();
     let output = tokio::task::spawn_blocking(move || command.output()).await??;
     let took = begun.elapsed().as_secs_f64() * 1e3;
-    let told = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "`rswarm {}` failed: {told}", words.join(" "));
+    let report = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "`rswarm {}` failed: {report}", words.join(" "));
     Ok(took)
 }
 

@@ -62,13 +62,13 @@ async fn api(site: &Site, trials: usize) -> Result<(Samples, Samples)> {
         let answered = stamp::now_ns();
         let started_at = wait(&directory).await.with_context(|| format!("{name} does not start"))?;
         if number >= WARM_UP {
-            let (first, answer) = (millis(call, started_at), millis(call, answered));
+            let (first, response) = (millis(call, started_at), millis(call, answered));
             let count = number + 1 - WARM_UP;
             note(&format!(
-                "start through the API, {count} of {trials}: answer {answer:.1} ms, first line {first:.1} ms"
+                "start through the API, {count} of {trials}: answer {response:.1} ms, first line {first:.1} ms"
             ));
             begun.push(first);
-            answers.push(answer);
+            answers.push(response);
         }
         site.remove(&leader, &name).await?;
     }

@@ -54,7 +54,7 @@ pub async fn run(site: &Site, trials: usize) -> Result<Vec<Figure>> {
     site.runs(&leader, CALLERS, u32::from(NODES)).await?;
     let places = places(site, &leader).await?;
 
-    let (mut took, mut refused) = (Samples::default(), Samples::default());
+    let (mut took, mut rejected) = (Samples::default(), Samples::default());
     for number in 1..=trials {
         site.create(&leader, &spec).await?;
         site.runs(&leader, SERVICE, REPLICAS).await?;
@@ -71,14 +71,14 @@ pub async fn run(site: &Site, trials: usize) -> Result<Vec<Figure>> {
             "task killed, {number} of {trials}: the last connection went to it after {last:.1} ms; {failed} of {made} failed"
         ));
         took.push(last);
-        refused.push(failed as f64);
+        rejected.push(failed as f64);
         site.remove(&leader, SERVICE).await?;
     }
     site.remove(&leader, CALLERS).await?;
     Ok(figures([
         ("overlay.exit.p50_ms", "task killed: until no node of five connects to it", Median, &took, "ms", ""),
         ("overlay.exit.p99_ms", "the same, the slowest of a hundred", P99, &took, "ms", "<=50"),
-        ("overlay.exit.refused", "connections that it refused, a trial", Median, &refused, "count", ""),
+        ("overlay.exit.refused", "connections that it refused, a trial", Median, &rejected, "count", ""),
     ]))
 }
 
@@ -157,11 +157,11 @@ fn know(to: SocketAddr, tasks: &BTreeSet<String>) -> Result<()> {
         ensure!(started_at.elapsed() < WAIT_TIMEOUT, "a node does not reach {} of the tasks", missing.len());
         let Ok(mut stream) = TcpStream::connect_timeout(&to, CONNECT) else { continue };
         stream.set_read_timeout(Some(CONNECT))?;
-        let mut answer = String::new();
-        let asked =
-            stream.write_all(b"GET / HTTP/1.0\r\n\r\n").and_then(|()| stream.read_to_string(&mut answer));
-        if asked.is_ok() {
-            missing.retain(|task| !answer.contains(task.as_str()));
+        let mut response = String::new();
+        let requested =
+            stream.write_all(b"GET / HTTP/1.0\r\n\r\n").and_then(|()| stream.read_to_string(&mut response));
+        if requested.is_ok() {
+            missing.retain(|task| !response.contains(task.as_str()));
         }
     }
     Ok(())

@@ -108,23 +108,23 @@ const END: usize = 0;
 
 impl Events {
     fn new(operations: &[Operation]) -> Self {
-        let asked = |at: usize| (operations[at].asked, false, at);
+        let requested = |at: usize| (operations[at].asked, false, at);
         let answered = |at: usize| (operations[at].answered.unwrap_or(u64::MAX), true, at);
         let mut sorted: Vec<(u64, bool, usize)> =
-            (0..operations.len()).flat_map(|at| [asked(at), answered(at)]).collect();
+            (0..operations.len()).flat_map(|at| [requested(at), answered(at)]).collect();
         sorted.sort_unstable();
         let count = sorted.len() + 1;
-        let mut answer = vec![END; operations.len()];
+        let mut response = vec![END; operations.len()];
         let mut of = vec![(usize::MAX, false)];
         for (_, is_answer, operation) in sorted {
             if is_answer {
-                answer[operation] = of.len();
+                response[operation] = of.len();
             }
             of.push((operation, is_answer));
         }
         let next = (1..=count).map(|at| at % count).collect();
         let previous = (0..count).map(|at| (at + count - 1) % count).collect();
-        Self { of, answer, next, previous }
+        Self { of, answer: response, next, previous }
     }
 
     fn unlink(&mut self, at: usize) {
@@ -139,14 +139,14 @@ impl Events {
         self.previous[next] = at;
     }
 
-    fn take_out(&mut self, asked: usize) {
-        self.unlink(asked);
-        self.unlink(self.answer[self.of[asked].0]);
+    fn take_out(&mut self, requested: usize) {
+        self.unlink(requested);
+        self.unlink(self.answer[self.of[requested].0]);
     }
 
-    fn put_back(&mut self, asked: usize) {
-        self.relink(self.answer[self.of[asked].0]);
-        self.relink(asked);
+    fn put_back(&mut self, requested: usize) {
+        self.relink(self.answer[self.of[requested].0]);
+        self.relink(requested);
     }
 }
 
@@ -198,12 +198,12 @@ fn check_register(register: u64, operations: &[Operation]) -> Result<(), Verdict
 mod tests {
     use super::*;
 
-    fn act(asked: u64, answered: u64, act: Act) -> Operation {
-        Operation { register: 0, asked, answered: Some(answered), act }
+    fn act(requested: u64, answered: u64, act: Act) -> Operation {
+        Operation { register: 0, asked: requested, answered: Some(answered), act }
     }
 
-    fn lost(asked: u64, act: Act) -> Operation {
-        Operation { register: 0, asked, answered: None, act }
+    fn lost(requested: u64, act: Act) -> Operation {
+        Operation { register: 0, asked: requested, answered: None, act }
     }
 
     fn swap(expected: u64, new: u64, done: bool) -> Act {

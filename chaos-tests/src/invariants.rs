@@ -742,7 +742,7 @@ fn pending(scene: &Scene<'_>) -> Finding {
     };
     let waits = |task: &&std::sync::Arc<Task>| task.observed == Observed::Pending && task.is_wanted();
     for task in state.tasks().filter(|task| waits(task) && !rules::minds_others(state, task)) {
-        let (asked, ports) = (task.spec.resources.reservations, host_ports(task));
+        let (requested, ports) = (task.spec.resources.reservations, host_ports(task));
         let takes = |node: &&std::sync::Arc<Node>| {
             let (used, capacity) = (reserved(state, node.id), node.description.capacity);
             node.status == NodeStatus::Ready
@@ -750,8 +750,8 @@ fn pending(scene: &Scene<'_>) -> Finding {
                 && task.slot.node().is_none_or(|own| own == node.id)
                 && rules::allow(state, node, task)
                 && task.spec.placement.constraints.iter().all(|constraint| meets(node, constraint))
-                && used.nano_cpus + asked.nano_cpus <= capacity.nano_cpus
-                && used.memory_bytes + asked.memory_bytes <= capacity.memory_bytes
+                && used.nano_cpus + requested.nano_cpus <= capacity.nano_cpus
+                && used.memory_bytes + requested.memory_bytes <= capacity.memory_bytes
                 && state.tasks_on(node.id).filter(|t| t.is_live()).all(|t| host_ports(t).is_disjoint(&ports))
         };
         if let Some(node) = state.nodes().find(takes) {

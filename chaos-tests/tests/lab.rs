@@ -12,9 +12,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use rswarm_chaos::lab::{
-    Backend, Capacity, Disk, HostService, Lab, Link, Options, PROCESSOR_MIN, Power, traces,
-};
+use rswarm_chaos::lab::{Backend, CPU_MIN, Capacity, Disk, HostService, Lab, Link, Options, Power, traces};
 use tempfile::TempDir;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_lab-stand-in");
@@ -94,8 +92,8 @@ fn a_link_is_made_late_and_lossy_and_whole_again() -> Result<()> {
     expect_silence(&lab, "n2", "n1")?;
     let carried = lab.carried()?;
     ensure!(carried.given > 0 && carried.given == carried.taken, "what was late came: {carried:?}");
-    let refused = lab.link("n1", "n1", Link { loss: 1, ..Link::default() }).unwrap_err().to_string();
-    ensure!(refused.contains("a link needs two different nodes"), "{refused}");
+    let rejected = lab.link("n1", "n1", Link { loss: 1, ..Link::default() }).unwrap_err().to_string();
+    ensure!(rejected.contains("a link needs two different nodes"), "{rejected}");
 
     lab.heal()?;
     ensure!(lab.status()?.links.is_empty());
@@ -124,8 +122,8 @@ fn power_off_leaves_nothing_but_the_disk() -> Result<()> {
     ensure!(before.iter().all(|pid| !alive(*pid)), "all of {before:?} should be gone");
     ensure!(took < Duration::from_secs(5), "power off took {took:?}");
     expect_silence(&lab, "n1", "n2")?;
-    let refused = lab.node("n2").exec(&["true"]).unwrap_err().to_string();
-    ensure!(refused.contains("n2 is off"), "{refused}");
+    let rejected = lab.node("n2").exec(&["true"]).unwrap_err().to_string();
+    ensure!(rejected.contains("n2 is off"), "{rejected}");
     ensure!(lab.status()?.nodes[1].power == Power::Off);
 
     lab.start("n2")?;
@@ -158,8 +156,8 @@ fn a_paused_node_does_not_answer() -> Result<()> {
     lab.pause("n2")?;
     ensure!(lab.status()?.nodes[1].power == Power::Paused);
     expect_silence(&lab, "n1", "n2")?;
-    let refused = lab.node("n2").exec(&["true"]).unwrap_err().to_string();
-    ensure!(refused.contains("paused"), "{refused}");
+    let rejected = lab.node("n2").exec(&["true"]).unwrap_err().to_string();
+    ensure!(rejected.contains("paused"), "{rejected}");
 
     lab.resume("n2")?;
     expect_heard(&lab, "n1", "n2")?;
@@ -296,15 +294,15 @@ fn a_disk_of_its_own_is_small_outlives_a_power_cycle_and_goes_with_the_lab() -> 
     ensure!(lab.node("n1").exec(&["sh", "-c", &more])?.code != 0, "there is room on a full disk");
     lab.set_disk("n1", Disk::Well)?;
     lab.node("n1").exec(&["sh", "-c", &more])?.ok()?;
-    let refused = lab.set_disk("n2", Disk::Full).unwrap_err().to_string();
-    ensure!(refused.contains("--disk"), "{refused}");
+    let rejected = lab.set_disk("n2", Disk::Full).unwrap_err().to_string();
+    ensure!(rejected.contains("--disk"), "{rejected}");
     ensure!(Lab::down(base.path(), lab.name())?);
     expect_no_trace(&directory, Some(&link))?;
     let mounts = fs::read_to_string("/proc/self/mountinfo")?;
     ensure!(!mounts.contains(&*directory.to_string_lossy()), "{mounts}");
-    let refused =
+    let rejected =
         Lab::up(&Options { disks: vec![(None, 1 << 20)], ..options(&base, "tiny", 1) }).unwrap_err();
-    ensure!(refused.to_string().contains("a disk of 1 MiB is too small"), "{refused}");
+    ensure!(rejected.to_string().contains("a disk of 1 MiB is too small"), "{rejected}");
     Ok(())
 }
 
@@ -318,9 +316,9 @@ fn a_slow_disk_takes_so_many_writes_a_second() -> Result<()> {
     }
     let file = lab.directory().join("n1/state/file");
     let write = |count: u32| -> Result<Duration> {
-        let words = format!("dd if=/dev/zero of={} bs=4k count={count} oflag=dsync 2>&1", file.display());
+        let message = format!("dd if=/dev/zero of={} bs=4k count={count} oflag=dsync 2>&1", file.display());
         let began = Instant::now();
-        lab.node("n1").exec(&["sh", "-c", &words])?.ok()?;
+        lab.node("n1").exec(&["sh", "-c", &message])?.ok()?;
         Ok(began.elapsed())
     };
     let took = write(8)?;
@@ -335,9 +333,9 @@ fn a_slow_disk_takes_so_many_writes_a_second() -> Result<()> {
 fn a_slow_processor_is_there_for_a_part_of_the_time() -> Result<()> {
     let Some(base) = workplace() else { return Ok(()) };
     let lab = Lab::up(&options(&base, "slowed", 1))?;
-    let refused = lab.set_processor("n1", Some(PROCESSOR_MIN - 1)).unwrap_err().to_string();
-    ensure!(refused.contains("lab pause"), "{refused}");
-    if let Err(why) = lab.set_processor("n1", Some(10)) {
+    let rejected = lab.set_cpu("n1", Some(CPU_MIN - 1)).unwrap_err().to_string();
+    ensure!(rejected.contains("lab pause"), "{rejected}");
+    if let Err(why) = lab.set_cpu("n1", Some(10)) {
         eprintln!("skipped: {why:#}");
         return Ok(());
     }
@@ -348,7 +346,7 @@ fn a_slow_processor_is_there_for_a_part_of_the_time() -> Result<()> {
     lab.node("n1").exec(&["sh", "-c", work])?.ok()?;
     let took = began.elapsed();
     ensure!(took >= Duration::from_secs(1), "a fifth of a second at a tenth of a processor took {took:?}");
-    lab.set_processor("n1", None)
+    lab.set_cpu("n1", None)
 }
 
 #[test]
@@ -419,8 +417,8 @@ fn a_lab_whose_maker_was_killed_is_removed() -> Result<()> {
             .arg("killed")
             .stdout(Stdio::piped())
             .spawn()?;
-        let said = BufReader::new(maker.stdout.take().context("its output is piped")?);
-        ensure!(said.lines().take(steps).count() == steps, "the maker ended early");
+        let output = BufReader::new(maker.stdout.take().context("its output is piped")?);
+        ensure!(output.lines().take(steps).count() == steps, "the maker ended early");
         maker.kill()?;
         maker.wait()?;
         ensure!(Lab::down(base.path(), "killed")?);
@@ -474,16 +472,16 @@ fn a_cluster_is_formed_by_the_commands_a_user_would_type() -> Result<()> {
     let Some(base) = workplace() else { return Ok(()) };
     let lab = Lab::up(&Options { daemon_command: None, managers: 2, ..options(&base, "form", 3) })?;
     let n1 = lab.node("n1").address()?;
-    let asked = |node: &str| -> Result<Vec<String>> {
+    let requested = |node: &str| -> Result<Vec<String>> {
         let log = fs::read_to_string(lab.node(node).log())?;
         Ok(log.lines().skip(1).map(String::from).collect())
     };
     let joined = |role: &str| format!("join --token token-of-a-{role} {n1}:2377");
     eventually("the commands are noted", || {
-        Ok(asked("n1")?
+        Ok(requested("n1")?
             == [&format!("init --advertise-addr {n1}"), "join-token manager -q", "join-token worker -q"]
-            && asked("n2")? == [joined("manager")]
-            && asked("n3")? == [joined("worker")])
+            && requested("n2")? == [joined("manager")]
+            && requested("n3")? == [joined("worker")])
     })?;
     let daemon = fs::read_to_string(lab.node("n3").log())?;
     let state =
@@ -495,7 +493,7 @@ fn a_cluster_is_formed_by_the_commands_a_user_would_type() -> Result<()> {
     ensure!(url == format!("http://{n1}:8080"));
     eventually("the service is noted", || {
         let create = "service create --name=web --replicas=3 --publish=8080:80 rswarm/demo";
-        Ok(asked("n1")?.last().map(String::as_str) == Some(create))
+        Ok(requested("n1")?.last().map(String::as_str) == Some(create))
     })
 }
 

@@ -19,7 +19,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
-use cluster::{Cluster, eventually, get, story};
+use cluster::{Cluster, eventually, get, scenario};
 use packages::{DATA, packaged};
 
 const IMAGE: &str = "debian/programs:1";
@@ -52,7 +52,7 @@ fn other_programs_serve_each_other_across_nodes_and_their_sessions_outlive_daemo
         Ok(files) => files,
         Err(why) => return eprintln!("skipped: {why}"),
     };
-    story("programs", 3, 1, |cluster| {
+    scenario("programs", 3, 1, |cluster| {
         let file: &Path = &cluster.state("n1").join("programs.tar");
         fs::write(file, packages::image(IMAGE, files, &[("etc/nginx.conf", NGINX)])?)?;
         cluster.ok("n1", &["image", "load", "--input", &file.display().to_string()])?;
@@ -113,13 +113,13 @@ fn other_programs_serve_each_other_across_nodes_and_their_sessions_outlive_daemo
             let tasks = cluster.tasks("n1", "session")?;
             let state = tasks.first().map(|task| task.current_state.clone()).unwrap_or_default();
             if state.starts_with("Failed") {
-                let said = cluster.rswarm("n1", &["logs", "session"])?;
-                bail!("{state}: {}{}", said.stdout, said.stderr);
+                let output = cluster.rswarm("n1", &["logs", "session"])?;
+                bail!("{state}: {}{}", output.stdout, output.stderr);
             }
             Ok(state.starts_with("Complete"))
         })?;
-        let said = cluster.ok("n1", &["logs", "session"])?;
-        ensure!(said.contains("seen: 60"), "{said}");
+        let output = cluster.ok("n1", &["logs", "session"])?;
+        ensure!(output.contains("seen: 60"), "{output}");
 
         // The database's next task finds the files of the last one.
         cluster.ok("n1", &["service", "update", "--update-monitor", "1s", "--force", "db"])?;
@@ -141,15 +141,15 @@ fn containers_are_run_by_hand(cluster: &Cluster) -> Result<()> {
     let ran = run(&[IMAGE, "/nothing"])?;
     ensure!(ran.code == 127 && ran.stderr.contains("/nothing"), "{ran:?}");
     let script = format!("echo hello | rswarm run -i {IMAGE} dash -c 'read word; echo got $word'");
-    let said = cluster.lab.node("n1").exec(&["sh", "-c", &script])?.ok()?;
-    ensure!(said == "got hello\n", "{said}");
+    let output = cluster.lab.node("n1").exec(&["sh", "-c", &script])?.ok()?;
+    ensure!(output == "got hello\n", "{output}");
 
     // The container finds services, on networks to which it may be attached.
     let ran = run(&[IMAGE, "curl", "-fsS", "http://web/"])?;
     ensure!(ran.ok()?.contains("nginx"));
     cluster.ok("n1", &["network", "create", "closed"])?;
     cluster.ok("n1", &["network", "create", "--attachable", "open"])?;
-    let error = cluster.refused("n1", &["run", "--network", "closed", IMAGE, "seq", "1"])?;
+    let error = cluster.rejected("n1", &["run", "--network", "closed", IMAGE, "seq", "1"])?;
     ensure!(error.contains("network closed") && error.contains("--attachable"), "{error}");
     ensure!(run(&["--network", "open", IMAGE, "seq", "1"])?.ok()? == "1\n");
     ensure!(services()? == before, "something is left");

@@ -99,9 +99,9 @@ impl Context {
 
     /// Prints how stale the responses may be.
     pub fn print_staleness(&mut self) -> io::Result<()> {
-        let Some(Age { index, unheard }) = self.age() else { return Ok(()) };
-        let since = match unheard {
-            Some(unheard) => format!("{:.1} s ago", unheard.as_secs_f64()),
+        let Some(Age { index, staleness }) = self.age() else { return Ok(()) };
+        let since = match staleness {
+            Some(staleness) => format!("{:.1} s ago", staleness.as_secs_f64()),
             None => "never since the daemon started".into(),
         };
         writeln!(

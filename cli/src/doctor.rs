@@ -4,7 +4,7 @@ mod bundle;
 
 use crate::context::Color;
 use crate::output::{Struct, Value, inspect};
-use crate::{Context, Ended, pb, refused};
+use crate::{Context, Ended, pb, rejected};
 use anyhow::{Context as _, Result};
 use futures_util::future::LocalBoxFuture;
 use pb::machine_check::Outcome;
@@ -89,7 +89,7 @@ impl Doctor {
                     .help("restart it with `systemctl restart rswarm`; containers keep running")
                     .into())
             }
-            Err(status) => Err(refused(&status).into()),
+            Err(status) => Err(rejected(&status).into()),
         }
     }
 }

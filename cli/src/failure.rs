@@ -112,7 +112,7 @@ impl<T> IntoMessage for Result<tonic::Response<T>, tonic::Status> {
     type Message = T;
 
     fn into_message(self) -> Result<T, Failure> {
-        self.map(tonic::Response::into_inner).map_err(|status| refused(&status))
+        self.map(tonic::Response::into_inner).map_err(|status| rejected(&status))
     }
 }
 
@@ -121,12 +121,12 @@ impl<T> IntoMessage for Result<Option<T>, tonic::Status> {
     type Message = Option<T>;
 
     fn into_message(self) -> Result<Option<T>, Failure> {
-        self.map_err(|status| refused(&status))
+        self.map_err(|status| rejected(&status))
     }
 }
 
 /// The failure for an error status from the daemon.
-pub fn refused(status: &tonic::Status) -> Failure {
+pub fn rejected(status: &tonic::Status) -> Failure {
     rswarm_client::Error::from(status).into()
 }
 
@@ -140,7 +140,7 @@ mod tests {
     fn an_error_is_one_line_and_its_cure_another() {
         let status =
             tonic::Status::already_exists("a service named `web` exists\nhelp: choose another --name");
-        let error = Err::<(), _>(refused(&status)).context("cannot create `web`").expect_err("it is one");
+        let error = Err::<(), _>(rejected(&status)).context("cannot create `web`").expect_err("it is one");
         expect![[r"
             Error: cannot create `web`: a service named `web` exists
               help: choose another --name

@@ -84,7 +84,7 @@ fn render_recovered(response: &pb::InitResponse) -> String {
          managers with `rswarm node rm --force NODE`, and add replacements:\n\n    {}\n\nThen take a new backup \
          with `rswarm backup`.\n",
         response.node_id,
-        rswarm_proto::epoch_number(response.incarnation),
+        rswarm_proto::epoch_number(response.epoch),
         join_command(&response.manager_token, &response.addr)
     )
 }
@@ -118,7 +118,7 @@ mod tests {
             node_id: "0abc000000001".into(),
             manager_token: "RSWTKN-1-d-m".into(),
             addr: "10.0.0.1:2377".into(),
-            incarnation: 1 << 32 | 5,
+            epoch: 1 << 32 | 5,
             ..Default::default()
         }));
     }

@@ -70,7 +70,7 @@ pub use service::ls::LISTING as SERVICES;
 use anyhow::Result;
 use clap::Subcommand;
 use context::Context;
-use failure::{Ended, Exit, Failure, IntoMessage, refused};
+use failure::{Ended, Exit, Failure, IntoMessage, rejected};
 use futures_util::future::LocalBoxFuture;
 use nix::unistd::Uid;
 use rswarm_client::Client;

@@ -7,7 +7,7 @@ use std::io::Write as _;
 use std::io::{BufRead as _, IsTerminal as _, Read as _, Stdin};
 
 /// Maximum number of bytes read for an answer.
-const ANSWER_MAX: u64 = 64 << 10;
+const RESPONSE_MAX: u64 = 64 << 10;
 
 /// Prompts on the terminal. Secret input is not echoed.
 ///
@@ -23,7 +23,7 @@ pub fn ask(cx: &mut Context, question: &str, secret: bool, hint: &str) -> Result
     cx.err.flush()?;
     let quiet = if secret { Some(NoEcho::new(&stdin)?) } else { None };
     let mut line = String::new();
-    stdin.lock().take(ANSWER_MAX).read_line(&mut line).context("cannot read the answer")?;
+    stdin.lock().take(RESPONSE_MAX).read_line(&mut line).context("cannot read the answer")?;
     if quiet.is_some() {
         writeln!(cx.err)?;
     }

@@ -6,7 +6,7 @@ use super::node::AvailabilityArg;
 use super::prompt::ask;
 use super::start::{DaemonOptions, ensure_daemon};
 use crate::output::units;
-use crate::{Context, Failure, pb, refused};
+use crate::{Context, Failure, pb, rejected};
 use anyhow::{Context as _, Result};
 use rswarm_proto::backup::{Head, key::Key};
 use rswarm_proto::v1::store::BackupHeader;
@@ -79,7 +79,7 @@ impl Restore {
                 {
                     return Err(error).with_context(|| format!("cannot read {name}"));
                 }
-                return Err(refused(&status)).with_context(what);
+                return Err(rejected(&status)).with_context(what);
             }
         };
         cx.print(&render(&response, units::now_ms()))
@@ -142,7 +142,7 @@ fn render(response: &pb::RestoreResponse, now_ms: u64) -> String {
         response.cluster_name,
         response.services,
         response.node_id,
-        rswarm_proto::epoch_number(response.incarnation),
+        rswarm_proto::epoch_number(response.epoch),
     );
     if !response.nodes.is_empty() {
         text += &format!(
@@ -184,7 +184,7 @@ mod tests {
                 node_id: "0abc000000001".into(),
                 cluster_name: "default".into(),
                 addr: "10.0.0.9:2377".into(),
-                incarnation: 1 << 32 | 5,
+                epoch: 1 << 32 | 5,
                 manager_token: "RSWTKN-1-d-m".into(),
                 nodes: vec!["n1".into(), "n2".into()],
                 made_at_ms: 1000,

@@ -1,7 +1,7 @@
 //! `rswarm run -it alpine sh`: runs a standalone container on any node of the cluster.
 
 use super::context::{Color, Context};
-use super::failure::{Ended, Exit, Failure, IntoMessage, refused, report};
+use super::failure::{Ended, Exit, Failure, IntoMessage, rejected, report};
 use super::service::create::{self, SpecOptions};
 use super::service::flags::{ModeArg, main};
 use super::service::wait;
@@ -89,7 +89,7 @@ impl Run {
         let networks = self.what.networks().to_vec();
         let mut spec = standalone_job(self.what.spec()?, !self.detach);
         main(Arc::make_mut(&mut spec.task)).mounts.extend(self.volumes.into_iter().chain(self.tmpfs));
-        let (name, stdin) = (spec.name.clone(), spec.task.containers.iter().any(|c| c.profile.stdin));
+        let (name, stdin) = (spec.name.clone(), spec.task.containers.iter().any(|c| c.options.stdin));
         let mut client = cx.client().await?;
         let request = create::build_request(&mut client, spec, networks).await?;
         let created = create::created(cx, &mut client, &name, request).await?;
@@ -107,7 +107,7 @@ impl Run {
         let request = pb::RemoveServiceRequest { service: created.id, ..Default::default() };
         let removal = client.control.remove_service(request).await;
         if let Err(status) = removal {
-            let error = anyhow::Error::new(refused(&status)).context(format!("cannot remove `{name}`"));
+            let error = anyhow::Error::new(rejected(&status)).context(format!("cannot remove `{name}`"));
             cx.err.write_all(report(&error).as_bytes())?;
         }
         ended.map(drop)
@@ -119,7 +119,7 @@ fn standalone_job(mut spec: ServiceSpec, is_attached: bool) -> ServiceSpec {
     spec.mode = Mode::ReplicatedJob { completions: 1, max_concurrent: 0, deadline: Duration::ZERO };
     let task = Arc::make_mut(&mut spec.task);
     task.restart.condition = RestartCondition::None;
-    let profile = &mut main(task).profile;
+    let profile = &mut main(task).options;
     (profile.standalone, profile.awaits_listener) = (true, is_attached);
     spec
 }
@@ -155,7 +155,7 @@ async fn started(
         }
     };
     progress.clear(&mut cx.err)?;
-    let reason = if last.words.is_empty() { "reason unknown" } else { &last.words };
+    let reason = if last.message.is_empty() { "reason unknown" } else { &last.message };
     let failure = Failure::failed(format!("the container did not run: {reason}"));
     // The exit codes of a shell: 126 for a file that cannot be executed, 127 for one that does not exist.
     let request = pb::ListTasksRequest { tasks: vec![last.failing_task_id], ..Default::default() };
@@ -190,7 +190,7 @@ mod tests {
         assert_eq!(spec.task.restart.condition, RestartCondition::None);
         let container = &spec.task.containers[0];
         assert_eq!(container.args, ["sh", "-c", "exit 3"]);
-        let profile = &container.profile;
+        let profile = &container.options;
         assert!(container.tty && profile.stdin && profile.standalone && profile.awaits_listener);
     }
 

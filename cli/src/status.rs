@@ -44,12 +44,12 @@ fn is_healthy(status: &pb::StatusResponse, min_severity: SeverityArg) -> bool {
         SeverityArg::Degraded => Severity::Degraded,
         SeverityArg::Outage => Severity::Outage,
     };
-    let counts = |problem: &pb::Trouble| {
+    let counts = |problem: &pb::Problem| {
         Severity::of(&problem.severity).is_none_or(|severity| severity <= min_severity)
     };
     // Daemons of the first release send only unstructured messages.
-    let has_problem =
-        status.troubles.iter().any(counts) || (status.troubles.is_empty() && !status.problems.is_empty());
+    let has_problem = status.problem_details.iter().any(counts)
+        || (status.problem_details.is_empty() && !status.problems.is_empty());
     status.state() == pb::status_response::State::Active && status.quorum && !has_problem
 }
 
@@ -58,10 +58,11 @@ pub(crate) async fn warn_about_ports(cx: &mut Context, client: &mut Client) -> R
     // The service is running, so a failed status request does not fail the command.
     let Ok(status) = client.status_without_headroom().await else { return Ok(()) };
     let is_about_ports =
-        |problem: &&pb::Trouble| matches!(Kind::of(&problem.kind), Some(Kind::Port | Kind::Firewall));
-    let problems = status.troubles.iter().filter(is_about_ports).take(5);
-    Ok(cx
-        .warn(&Vec::from_iter(problems.map(|problem| format!("node {}: {}", problem.name, problem.words))))?)
+        |problem: &&pb::Problem| matches!(Kind::of(&problem.kind), Some(Kind::Port | Kind::Firewall));
+    let problems = status.problem_details.iter().filter(is_about_ports).take(5);
+    Ok(cx.warn(&Vec::from_iter(
+        problems.map(|problem| format!("node {}: {}", problem.name, problem.message)),
+    ))?)
 }
 
 impl StatusArgs {
@@ -103,10 +104,10 @@ fn render(status: &pb::StatusResponse, now_ms: u64) -> Result<String> {
             list(&mut text, "What is wrong", &status.problems);
             Ok(text)
         }
-        State::Error if !status.cures.is_empty() => {
+        State::Error if !status.remedies.is_empty() => {
             let mut text = "This node is not participating in its cluster.\n".to_owned();
             list(&mut text, "What is wrong", &status.problems);
-            list(&mut text, "What to do", &status.cures);
+            list(&mut text, "What to do", &status.remedies);
             Ok(text)
         }
         State::Error | State::Unspecified => Ok(format!(
@@ -174,12 +175,12 @@ fn active(status: &pb::StatusResponse, now_ms: u64) -> Result<String> {
         text.push('\n');
         text.push_str(&node_table(status, &nodes, now_ms)?);
     }
-    match status.troubles.as_slice() {
+    match status.problem_details.as_slice() {
         // Daemons of the first release send only unstructured messages.
         [] => list(&mut text, "What is wrong", &status.problems),
         _ => problems::list(&mut text, status, now_ms),
     }
-    list(&mut text, "What to do", &status.cures);
+    list(&mut text, "What to do", &status.remedies);
     if let Some(capacity) = others {
         headroom::details(&mut text, capacity);
     }
@@ -285,11 +286,11 @@ fn view(status: &pb::StatusResponse) -> Result<Value> {
         .with("TasksWanted", status.tasks_wanted)
         .with("LocalTasks", status.local_tasks.as_ref().map_or(Value::Nil, local_tasks))
         .with("Problems", status.problems.as_slice())
-        .with("Troubles", Value::from(status.troubles.iter().map(problems::view).collect::<Vec<_>>()))
+        .with("Troubles", Value::from(status.problem_details.iter().map(problems::view).collect::<Vec<_>>()))
         .with("TroubleCounts", problems::counts(status))
-        .with("Cures", status.cures.as_slice())
+        .with("Cures", status.remedies.as_slice())
         .with("Spare", status.spare.as_ref().map_or(Value::Nil, headroom::view))
-        .with("Incarnation", status.incarnation)
+        .with("Incarnation", status.epoch)
         .with("Level", status.level)
         .with("LeaderlessSince", since(status.leaderless_since_ms))
         .with("Version", &status.version)
@@ -390,7 +391,7 @@ mod tests {
         };
         let mut status = pb::StatusResponse { problems: Vec::new(), ..response() };
         assert_eq!(verdicts(&status), [true; 3]);
-        status.troubles = vec![pb::Trouble { severity: "degraded".into(), ..Default::default() }];
+        status.problem_details = vec![pb::Problem { severity: "degraded".into(), ..Default::default() }];
         assert_eq!(verdicts(&status), [false, false, true]);
         assert_eq!(
             verdicts(&pb::StatusResponse { state: State::Inactive.into(), ..Default::default() }),
@@ -430,7 +431,7 @@ mod tests {
             state: State::Error.into(),
             error: "outdated: `rswarm rejoin`".into(),
             problems: vec!["the cluster was started anew".into()],
-            cures: vec!["`rswarm rejoin`".into()],
+            remedies: vec!["`rswarm rejoin`".into()],
             ..Default::default()
         };
         expect![[r#"

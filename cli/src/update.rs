@@ -42,9 +42,9 @@ impl Update {
             let failure = Failure::failed("nothing to change");
             return Err(failure.help("see `rswarm update --help` for the available options").into());
         }
-        let placement = self.placement.map(|filling| match filling {
-            StrategyArg::Spread => pb::Filling::Spread.into(),
-            StrategyArg::Binpack => pb::Filling::BinPack.into(),
+        let placement = self.placement.map(|strategy| match strategy {
+            StrategyArg::Spread => pb::PlacementStrategy::Spread.into(),
+            StrategyArg::Binpack => pb::PlacementStrategy::BinPack.into(),
         });
         let (task_history_limit, rebalance_on_return) = (self.task_history_limit, self.rebalance_on_return);
         let request = pb::UpdateClusterRequest {

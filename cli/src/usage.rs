@@ -56,7 +56,7 @@ pub async fn measure(
                 tonic::Code::Unimplemented => "the managers run an older version that does not report usage",
                 _ => status.message(),
             };
-            let unknown = |node: String| pb::NodeUsage { node, trouble: error.to_owned(), r#use: None };
+            let unknown = |node: String| pb::NodeUsage { node, problem: error.to_owned(), r#use: None };
             nodes.into_iter().map(|node| (node.clone(), unknown(node))).collect()
         }
     }
@@ -119,7 +119,7 @@ impl Usages {
     pub fn view(&self, node: &Node) -> Option<Struct> {
         let measured = self.measured.get(&node.id.to_string())?;
         let Some(used) = &measured.r#use else {
-            return Some(Struct::new("Usage").with("Trouble", &measured.trouble));
+            return Some(Struct::new("Usage").with("Trouble", &measured.problem));
         };
         let view = |used: pb::Used| {
             Struct::new("Used")
@@ -155,7 +155,7 @@ impl Usages {
     /// A node's usage for `--pretty`, one item per line.
     pub fn pretty_lines(&self, node: &Node) -> Vec<(&'static str, String)> {
         let Some(measured) = self.measured.get(&node.id.to_string()) else { return Vec::new() };
-        let Some(used) = &measured.r#use else { return vec![("Error", measured.trouble.clone())] };
+        let Some(used) = &measured.r#use else { return vec![("Error", measured.problem.clone())] };
         let tasks =
             |text: fn(pb::Used) -> String| used.tasks.map(|tasks| format!(" ({} by tasks)", text(tasks)));
         let (machine, total) = (used.machine.unwrap_or_default(), used.total.unwrap_or_default());
@@ -239,7 +239,7 @@ pub(crate) mod tests {
         };
         let usage = |id: u64, error: &str, known: Option<pb::NodeUse>| {
             let node = samples::node("n", id).id.to_string();
-            (node.clone(), pb::NodeUsage { node, trouble: error.into(), r#use: known })
+            (node.clone(), pb::NodeUsage { node, problem: error.into(), r#use: known })
         };
         let measured = [usage(1, "", Some(known)), usage(2, "it is down", None)].into();
         Usages::new(&[], measured)

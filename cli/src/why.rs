@@ -160,7 +160,7 @@ pub fn view(explanation: &pb::Explanation) -> Value {
         let object = Struct::new("wait").with("Who", wait.who.as_str()).with("What", wait.what.as_str());
         object.with("Since", time(wait.since_ms)).with("Next", time(wait.next_ms)).into()
     };
-    let refusal = |refusal: &pb::explanation::Refusal| -> Value {
+    let refusal = |refusal: &pb::explanation::FilterFailure| -> Value {
         Struct::new("refusal").with("Reason", refusal.reason.as_str()).with("Nodes", refusal.nodes).into()
     };
     let past = |past: &Past| -> Value {
@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn a_waiting_task_shows_the_reason_and_the_time() {
-        use pb::explanation::{Fact, Refusal};
+        use pb::explanation::{Fact, FilterFailure};
         let at = 1_795_216_027_500;
         let explanation = pb::Explanation {
             r#type: "task".into(),
@@ -218,7 +218,7 @@ mod tests {
                 since_ms: at,
                 next_ms: at + 90_000,
             }],
-            refusals: vec![Refusal { reason: "insufficient memory on 3 nodes".into(), nodes: 3 }],
+            refusals: vec![FilterFailure { reason: "insufficient memory on 3 nodes".into(), nodes: 3 }],
             nearest: "n3 lacks 200 MiB".into(),
             choice: None,
             past: vec![Past {

@@ -47,8 +47,8 @@ fn queries() -> Vec<(String, String)> {
 
 /// The tokens in queries that may be metric or label names.
 fn names(text: &str) -> BTreeSet<&str> {
-    let words = text.split(|c: char| c != '_' && !c.is_ascii_alphanumeric());
-    words.filter(|word| word.contains('_') && !word.starts_with('_')).collect()
+    let message = text.split(|c: char| c != '_' && !c.is_ascii_alphanumeric());
+    message.filter(|word| word.contains('_') && !word.starts_with('_')).collect()
 }
 
 /// The output of `promtool test rules` for these series and queries; `None` if it is not installed.
@@ -132,11 +132,11 @@ fn dashboards_for_docker_swarm_are_filled_but_for_known_gaps() {
         filled.map(|(source, query)| (source, dashboards::full(query))).collect();
     let known = names(METRICS);
     for (source, query) in &filled {
-        let asked = names(query).into_iter().filter(|name| {
+        let requested = names(query).into_iter().filter(|name| {
             let kinds = ["container_", "engine_", "machine_", "node_"];
             kinds.iter().any(|kind| name.starts_with(kind)) && !name.starts_with("container_label_")
         });
-        let absent: Vec<&str> = asked.filter(|name| !known.contains(name)).collect();
+        let absent: Vec<&str> = requested.filter(|name| !known.contains(name)).collect();
         assert!(absent.is_empty(), "{source}: {absent:?}");
     }
     let filled = filled.iter().map(|(_, query)| finds(query, true));

@@ -28,8 +28,8 @@ pub async fn owners(
 
 /// All nodes.
 pub async fn nodes(client: &mut Client) -> Result<BTreeMap<NodeId, Node>> {
-    let answer = client.control.list_nodes(pb::ListNodesRequest {}).await?.into_inner();
-    let nodes: Vec<Node> = checked(answer.nodes)?;
+    let response = client.control.list_nodes(pb::ListNodesRequest {}).await?.into_inner();
+    let nodes: Vec<Node> = checked(response.nodes)?;
     Ok(nodes.into_iter().map(|node| (node.id, node)).collect())
 }
 

@@ -136,9 +136,9 @@ mod tests {
         let layer = directory.path().join("layer");
         fs::create_dir(&layer).unwrap();
         fs::write(layer.join("file"), "text").unwrap();
-        let refuses: MountMethod = |_, _| Err(io::Error::from_raw_os_error(nix::libc::EINVAL));
+        let rejects: MountMethod = |_, _| Err(io::Error::from_raw_os_error(nix::libc::EINVAL));
         let tmp = directory.path().join("tmp");
-        let tree = open_in(&[layer], &tmp, &[refuses, mount_legacy]).unwrap();
+        let tree = open_in(&[layer], &tmp, &[rejects, mount_legacy]).unwrap();
         assert_eq!(read(&tree, "file").as_deref(), Some("text"));
     }
 }

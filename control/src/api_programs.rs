@@ -19,7 +19,7 @@ const MUTATING_IMAGES: [&str; 6] = [
 pub(crate) fn warning(state: &State, service: ServiceId) -> Option<String> {
     let spec = &state.service(service)?.spec;
     let is_stuck = |container: &&ContainerSpec| {
-        container.profile.api == ApiSocket::Viewer
+        container.options.api == ApiSocket::Viewer
             && MUTATING_IMAGES.iter().any(|part| container.image.contains(part))
     };
     let container = spec.task.containers.iter().find(is_stuck)?;
@@ -120,8 +120,8 @@ mod tests {
     fn users_of_programs_that_change_services_are_told_what_to_add() {
         let (label, mount) = ("add `--label rswarm.api=admin`", "mount the socket without");
         let has = |image: &str, read_only: bool, role: Option<&str>| {
-            let told = told(image, read_only, role).unwrap_or_default();
-            [told.contains(label), told.contains(mount)]
+            let report = told(image, read_only, role).unwrap_or_default();
+            [report.contains(label), report.contains(mount)]
         };
         assert_eq!(has("portainer/agent:2.21", false, None), [true, false]);
         assert_eq!(has("containrrr/shepherd", true, None), [true, true]);

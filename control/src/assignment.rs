@@ -363,14 +363,14 @@ mod tests {
 
     #[test]
     fn every_node_gets_the_certificates_and_no_other_secret() {
-        use crate::admission::{Answer, ContentSpec, Request};
+        use crate::admission::{ContentSpec, Request, RequestResult};
         use crate::model::{CERTIFICATE_LABEL, Opaque};
         let mut testbed = Testbed::new();
         let nodes = [testbed.node("n1", 64), testbed.node("n2", 64)];
         testbed.upgrade();
         let mut secret = |name: &str, label: Option<&str>| {
             let added = testbed.ask(&Request::AddPayload(Opaque(name.as_bytes().into())));
-            let Ok(Answer::Payload(payload)) = added else { panic!("{added:?}") };
+            let Ok(RequestResult::Payload(payload)) = added else { panic!("{added:?}") };
             let labels = label.map(|label| (label.to_owned(), String::new())).into_iter().collect();
             let spec = ContentSpec {
                 kind: ContentKind::Secret,

@@ -29,7 +29,7 @@ pub struct Progress {
     /// When the newest running task started.
     pub since: Option<Timestamp>,
     /// The task that blocks convergence, if there is one.
-    pub trouble: Option<Trouble>,
+    pub problem: Option<StuckTask>,
     /// Why the service has no tasks yet, if it waits for others: `waits for db to be healthy`.
     pub held: Option<String>,
 }
@@ -51,7 +51,7 @@ pub enum Verdict {
 
 /// A task that keeps a service from converging, with the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trouble {
+pub struct StuckTask {
     /// The task.
     pub task: TaskId,
     /// The task's name: `web.1`.
@@ -59,7 +59,7 @@ pub struct Trouble {
     /// The task's node.
     pub node: Option<NodeId>,
     /// The reason, as the task's status gives it.
-    pub words: String,
+    pub message: String,
 }
 
 impl Progress {
@@ -145,7 +145,7 @@ pub fn progress(state: &State, service: ServiceId) -> Option<Progress> {
         leaving: 0,
         verdict: Verdict::Converging,
         since: None,
-        trouble: None,
+        problem: None,
         held: None,
     };
     if service.held && progress.replicas > 0 {
@@ -216,16 +216,16 @@ pub fn progress(state: &State, service: ServiceId) -> Option<Progress> {
     let failing = || unhealthy().or_else(|| last_failure(state, service));
     if expired {
         let last = state.tasks_of(service.id).filter(|task| task.observed != Observed::Completed);
-        progress.trouble = last.max_by_key(|task| task.meta.number).map(|task| Trouble {
-            words: format!(
+        progress.problem = last.max_by_key(|task| task.meta.number).map(|task| StuckTask {
+            message: format!(
                 "the job was stopped at its deadline, {} s after it started",
                 service.spec.mode.deadline().as_secs()
             ),
-            ..trouble(task)
+            ..problem(task)
         });
     } else if progress.verdict != Verdict::Settled {
         let task = culprit.or(waiting).or(given_up).or_else(failing);
-        progress.trouble = task.map(|task| trouble(task));
+        progress.problem = task.map(|task| problem(task));
         progress.held = moved.map(|volume| format!("waits for {} to move", volume.describe()));
     }
     Some(progress)
@@ -289,7 +289,7 @@ fn last_failure<'a>(state: &'a State, service: &Service) -> Option<&'a Arc<Task>
 }
 
 /// Describes a task that keeps its service from converging.
-pub fn trouble(task: &Task) -> Trouble {
+pub fn problem(task: &Task) -> StuckTask {
     let text = match task.observed {
         Observed::Completed if task.spec.restart.condition != crate::model::RestartCondition::Any => {
  "it exited immediately with code 0, unlike the long-running task that it replaces".into()
@@ -297,7 +297,7 @@ pub fn trouble(task: &Task) -> Trouble {
         Observed::Completed => "it exited with code 0 and is restarted; set the restart policy to `on-failure` if it should run only once".into(),
         _ => task.status_text(),
     };
-    Trouble { task: task.id, name: task.name(), node: task.node, words: text }
+    StuckTask { task: task.id, name: task.name(), node: task.node, message: text }
 }
 
 #[cfg(test)]
@@ -314,10 +314,10 @@ mod tests {
         testbed.report(task, Observed::Running);
         testbed.report(task, Observed::Completed);
         while !testbed.tick().changes.is_empty() {}
-        let trouble = progress(&testbed.state, service).and_then(|progress| progress.trouble);
-        let trouble = trouble.expect("it is not as its spec says");
-        assert_eq!(trouble.task, task);
-        assert!(trouble.words.contains("exited with code 0 and is restarted"), "{}", trouble.words);
+        let problem = progress(&testbed.state, service).and_then(|progress| progress.problem);
+        let problem = problem.expect("it is not as its spec says");
+        assert_eq!(problem.task, task);
+        assert!(problem.message.contains("exited with code 0 and is restarted"), "{}", problem.message);
     }
 
     #[test]

@@ -13,14 +13,14 @@ pub struct Remaining {
     /// The task's name: `web.1`.
     pub name: String,
     /// Why it is still there.
-    pub words: String,
+    pub message: String,
 }
 
 /// The tasks that have not left a drained node yet, by name.
 pub fn remaining(state: &State, node: NodeId) -> Vec<Remaining> {
     let live = state.tasks_on(node).filter(|task| task.is_live());
     let mut remaining: Vec<Remaining> = live
-        .map(|task| Remaining { task: task.id, name: task.name(), words: blocking_reason(state, task) })
+        .map(|task| Remaining { task: task.id, name: task.name(), message: blocking_reason(state, task) })
         .collect();
     remaining.sort_by(|one, other| (&one.name, one.task).cmp(&(&other.name, other.task)));
     remaining

@@ -152,7 +152,7 @@ mod tests {
 
     /// A table row: nodes with their memory in MiB, services whose tasks all run, and the expected result.
     #[allow(clippy::needless_pass_by_value, reason = "reads better in a table")]
-    fn case(nodes: &[(&str, u64)], services: Vec<ServiceSpec>, said: Expect) {
+    fn case(nodes: &[(&str, u64)], services: Vec<ServiceSpec>, output: Expect) {
         let mut testbed = Testbed::new();
         for (host, memory) in nodes {
             let node = testbed.node(host, *memory);
@@ -164,11 +164,11 @@ mod tests {
         }
         testbed.settle();
         let before = testbed.state.clone();
-        said.assert_eq(&words(&headroom(&testbed.state, testbed.now)));
+        output.assert_eq(&message(&headroom(&testbed.state, testbed.now)));
         assert_eq!(testbed.state.snapshot(), before.snapshot(), "nothing is changed");
     }
 
-    fn words(report: &Headroom) -> String {
+    fn message(report: &Headroom) -> String {
         let mut lines = vec![format!("{} of {} nodes", report.examined, report.of)];
         for Loss { hostname, shortfalls, .. } in &report.losses {
             let tasks =

@@ -168,8 +168,8 @@ mod tests {
         let start = Timestamp(1_000_000);
         let mut monitor = Monitor::new(check(times), start, start);
         let mut out = String::new();
-        for answer in answers.split_whitespace() {
-            let (took, passed) = answer.split_at(answer.len() - 1);
+        for response in answers.split_whitespace() {
+            let (took, passed) = response.split_at(response.len() - 1);
             let probed_at = monitor.next_at();
             let now = probed_at.after(Duration::from_secs(took.parse().unwrap_or(0)));
             let status = monitor.answered(passed == "+", probed_at, now);
@@ -233,11 +233,11 @@ mod tests {
         let now = Timestamp(1_000_000);
         let mut gate = ReadinessMonitor::new(Readiness { retries: 2, ..Readiness::new(Probe::Tcp(80)) }, now);
         assert_eq!(gate.next_at(), now);
-        let told: Vec<_> = [false, true, false, true, false, false, false, true]
+        let report: Vec<_> = [false, true, false, true, false, false, false, true]
             .map(|passed| gate.answered(passed, now))
             .into();
         let (ready, not) = (Some(true), Some(false));
-        assert_eq!(told, [None, ready, ready, ready, ready, not, not, ready]);
+        assert_eq!(report, [None, ready, ready, ready, ready, not, not, ready]);
         assert_eq!(gate.next_at(), now.after(Duration::from_secs(2)));
     }
 }

@@ -226,9 +226,12 @@ mod tests {
         let mut testbed = Testbed::new();
         let create = |env: &[(&str, &str)]| Request::CreateService { spec: web(env), networks: Vec::new() };
         for name in ["DB_PASSWORD", "DATABASE_URL"] {
-            let words = testbed.words(&create(&[(name, HIDDEN)]));
-            assert!(words.starts_with(&format!("Invalid: env {name}: `***` is a placeholder")), "{words}");
+            let message = testbed.message(&create(&[(name, HIDDEN)]));
+            assert!(
+                message.starts_with(&format!("Invalid: env {name}: `***` is a placeholder")),
+                "{message}"
+            );
         }
-        assert_eq!(testbed.words(&create(&[("MASK", HIDDEN)])), "done");
+        assert_eq!(testbed.message(&create(&[("MASK", HIDDEN)])), "done");
     }
 }

@@ -21,7 +21,7 @@ pub(crate) fn check(spec: &ServiceSpec) -> Result<(), Rejection> {
     if !task.is_on_host() {
         return Ok(());
     }
-    let mut settings = task.containers.iter().flat_map(|container| container.profile.sysctls.keys());
+    let mut settings = task.containers.iter().flat_map(|container| container.options.sysctls.keys());
     let why = if !task.networks.is_empty() {
         "containers on the host network cannot join other networks; omit one of them, or remove it with --network-rm".to_owned()
     } else if let Some(port) = endpoint.ports.iter().find(|port| port.mode == PortMode::Ingress) {
@@ -89,7 +89,7 @@ mod tests {
         let mut agent = spec("agent", 1);
         agent.mode = Mode::Global;
         agent.endpoint.ports.push(port(Some(9100), 9100, PortMode::Host));
-        assert_eq!(testbed.words(&create(agent, &["host"])), "done");
+        assert_eq!(testbed.message(&create(agent, &["host"])), "done");
         let agent = named(&testbed, "agent");
         assert!(agent.spec.task.is_on_host() && agent.spec.task.networks.is_empty());
         assert!(agent.endpoint.vips.is_empty());
@@ -108,32 +108,32 @@ mod tests {
     #[test]
     fn options_that_need_a_network_of_the_cluster_are_refused() {
         let mut testbed = testbed();
-        let mut refused = |networks: &[&str], change: fn(&mut ServiceSpec), why: &str| {
+        let mut rejected = |networks: &[&str], change: fn(&mut ServiceSpec), why: &str| {
             let mut spec = spec("agent", 1);
             change(&mut spec);
-            let words = testbed.words(&create(spec, networks));
-            assert!(words.starts_with("Invalid: network host: ") && words.contains(why), "{words}");
+            let message = testbed.message(&create(spec, networks));
+            assert!(message.starts_with("Invalid: network host: ") && message.contains(why), "{message}");
         };
-        refused(&["host", "default"], |_| {}, "cannot join other networks");
-        refused(&["host"], |spec| spec.endpoint.ports.push(port(None, 80, PortMode::Ingress)), "port 80");
-        refused(
+        rejected(&["host", "default"], |_| {}, "cannot join other networks");
+        rejected(&["host"], |spec| spec.endpoint.ports.push(port(None, 80, PortMode::Ingress)), "port 80");
+        rejected(
             &["host"],
             |spec| spec.endpoint.allow.push("web".parse().expect("an entry")),
             "remove --allow-from",
         );
-        refused(&["host"], |spec| spec.endpoint.client_affinity = true, "--client-affinity");
+        rejected(&["host"], |spec| spec.endpoint.client_affinity = true, "--client-affinity");
         let setting = |spec: &mut ServiceSpec| {
             let task = Arc::make_mut(&mut spec.task);
-            task.containers[0].profile.sysctls.insert("net.core.somaxconn".into(), "9".into());
+            task.containers[0].options.sysctls.insert("net.core.somaxconn".into(), "9".into());
         };
-        refused(&["host"], setting, "net.core.somaxconn would affect the whole node");
+        rejected(&["host"], setting, "net.core.somaxconn would affect the whole node");
     }
 
     #[test]
     fn a_network_of_the_cluster_may_be_called_host() {
         let mut testbed = testbed();
         testbed.ask(&Request::CreateNetwork(NetworkSpec::new("host"))).expect("a free name");
-        assert_eq!(testbed.words(&create(spec("web", 1), &["host"])), "done");
+        assert_eq!(testbed.message(&create(spec("web", 1), &["host"])), "done");
         let web = named(&testbed, "web");
         assert!(!web.spec.task.is_on_host());
         assert_eq!(web.spec.task.networks.len(), 1);
@@ -151,7 +151,7 @@ mod tests {
             });
             let (service, networks) = ("web".to_owned(), Vec::new());
             let request = Request::UpdateService { service, version: None, spec, networks };
-            assert_eq!(testbed.words(&request), "done");
+            assert_eq!(testbed.message(&request), "done");
             let now = named(&testbed, "web");
             assert!(now.spec_version > before.spec_version, "its tasks are replaced");
             (now.spec.task.networks.len(), now.endpoint.vips.len())
@@ -180,7 +180,7 @@ mod tests {
                 prune: true,
                 ..Default::default()
             };
-            assert_eq!(testbed.words(&Request::ApplySet(set)), "done");
+            assert_eq!(testbed.message(&Request::ApplySet(set)), "done");
             let task = &named(&testbed, "agent").spec.task;
             (task.is_on_host(), task.networks.len())
         };

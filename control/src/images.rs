@@ -35,7 +35,7 @@ pub struct Pinned {
 
 /// A registry's response for an image name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum RegistryResponse {
     /// The name currently resolves to this image.
     Has {
         /// The image.
@@ -86,17 +86,21 @@ pub enum Unknown {
 ///
 /// # Errors
 /// [`Unknown`], with the registry's message, if neither the registry nor a manager has the image.
-pub fn choose(name: &str, response: Answer, mut local_images: Vec<LocalImage>) -> Result<Choice, Unknown> {
+pub fn choose(
+    name: &str,
+    response: RegistryResponse,
+    mut local_images: Vec<LocalImage>,
+) -> Result<Choice, Unknown> {
     let message = match response {
-        Answer::Has { image, host } => {
+        RegistryResponse::Has { image, host } => {
             return Ok(Choice { image, from: format!("from {host}"), warning: None });
         }
-        Answer::Lacks(ref message) | Answer::None(ref message) => message.clone(),
+        RegistryResponse::Lacks(ref message) | RegistryResponse::None(ref message) => message.clone(),
     };
     local_images.sort_by(|a, b| (!a.typed, !a.by_hand, &a.manager).cmp(&(!b.typed, !b.by_hand, &b.manager)));
     let Some(first) = local_images.first().cloned() else {
         return Err(match response {
-            Answer::Lacks(_) => Unknown::NotFound(message),
+            RegistryResponse::Lacks(_) => Unknown::NotFound(message),
             _ => Unknown::RegistryUnavailable(message),
         });
     };
@@ -215,12 +219,12 @@ mod tests {
         }
     }
 
-    fn case(response: Answer, managers: &[&str], said: &Expect) {
+    fn case(response: RegistryResponse, managers: &[&str], output: &Expect) {
         // The order of the responses must not matter.
         for turn in 0..managers.len().max(1) {
             let mut local_images: Vec<LocalImage> = managers.iter().map(|text| held(text)).collect();
             local_images.rotate_left(turn);
-            said.assert_eq(&match choose("app", response.clone(), local_images) {
+            output.assert_eq(&match choose("app", response.clone(), local_images) {
                 Ok(Choice { image, from, warning }) => {
                     let warning = warning.map(|warning| format!("\n{warning}")).unwrap_or_default();
                     format!("{}, {from}{warning}", short(&image.digest))
@@ -232,9 +236,9 @@ mod tests {
 
     #[test]
     fn the_registry_counts_first_then_the_manager_where_the_command_was_typed() {
-        let has = || Answer::Has { image: image('f'), host: "lan:5000".into() };
-        let lacks = || Answer::Lacks("it has no such image".into());
-        let silent = || Answer::None("it does not answer".into());
+        let has = || RegistryResponse::Has { image: image('f'), host: "lan:5000".into() };
+        let lacks = || RegistryResponse::Lacks("it has no such image".into());
+        let silent = || RegistryResponse::None("it does not answer".into());
         case(has(), &["n1=a", "n2=b!"], &expect!["sha256:ffffffffffff, from lan:5000"]);
         case(
             silent(),
@@ -268,12 +272,12 @@ mod tests {
         testbed.service(of("db", "pg", "2"));
         testbed.pass(Duration::from_secs(1));
         testbed.update(of("web", "app", "3"));
-        let told = |testbed: &Testbed| {
+        let report = |testbed: &Testbed| {
             let line = |entry: &RetainedImage| {
                 let digest = entry.digest.as_deref().unwrap_or_default();
-                let asked = if entry.since.is_some() { "asked for" } else { "former" };
+                let requested = if entry.since.is_some() { "asked for" } else { "former" };
                 let newest = if entry.newest { ", newest" } else { "" };
-                format!("{}@{digest} of {:?}: {asked}{newest}", entry.name, entry.services)
+                format!("{}@{digest} of {:?}: {requested}{newest}", entry.name, entry.services)
             };
             retained(&testbed.state).iter().map(line).collect::<Vec<_>>().join("\n")
         };
@@ -281,14 +285,14 @@ mod tests {
             app@3 of {"web"}: asked for, newest
             pg@2 of {"db"}: asked for, newest
             app@1 of {"web"}: former"#]]
-        .assert_eq(&told(&testbed));
+        .assert_eq(&report(&testbed));
         testbed.pass(Duration::from_secs(1));
         testbed.service(of("again", "app", "1"));
         expect![[r#"
             app@1 of {"again", "web"}: asked for, newest
             app@3 of {"web"}: asked for
             pg@2 of {"db"}: asked for, newest"#]]
-        .assert_eq(&told(&testbed));
+        .assert_eq(&report(&testbed));
 
         testbed.update(of("db", "pg", "4"));
         testbed.update(of("db", "pg", "5"));

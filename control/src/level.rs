@@ -10,7 +10,7 @@
 //! |---|---|
 //! | 1 | everything that is not named below |
 //! | 2 | stored responses, for idempotent requests |
-//! | 3 | health events, rebalancing, [container options](crate::model::Profile), [task limits](crate::model::Bounds), in-place updates of limits |
+//! | 3 | health events, rebalancing, [container options](crate::model::RuntimeOptions), [task limits](crate::model::Bounds), in-place updates of limits |
 //! | 4 | isolated networks, allow lists, services without a virtual IP, client affinity, the PROXY protocol |
 //! | 5 | [rotation](crate::authority) of the root certificate, aliases, more limits and [volumes](crate::model::VolumeSpec) |
 //! | 6, 7 | see `docs/upgrades.md` |
@@ -35,7 +35,7 @@ pub const REQUESTS: u32 = 2;
 pub const HEALTH_EVENTS: u32 = 3;
 /// The level from which services can be rebalanced.
 pub const REBALANCE: u32 = 3;
-/// The level from which containers have a [`Profile`](crate::model::Profile), and limits of running tasks can
+/// The level from which containers have a [`RuntimeOptions`](crate::model::RuntimeOptions), and limits of running tasks can
 /// be changed.
 pub const PROFILES: u32 = 3;
 

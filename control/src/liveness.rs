@@ -178,7 +178,11 @@ pub struct ReschedulingPause {
 }
 
 /// The current pause in rescheduling, if there is one.
-pub fn brake(state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Option<ReschedulingPause> {
+pub fn rescheduling_pause(
+    state: &State,
+    heartbeats: &Heartbeats,
+    now: Timestamp,
+) -> Option<ReschedulingPause> {
     rescheduling_pause_if(state, now, |node| match node.status {
         // A node that has come back in this reconcile pass is no longer missing.
         NodeStatus::Down => !heartbeats.is_back(node, now),
@@ -227,10 +231,10 @@ fn rescheduling_pause_if(
 }
 
 pub(crate) fn watch(builder: &mut PlanBuilder, heartbeats: &Heartbeats) {
-    let brake = brake(builder.state(), heartbeats, builder.now);
+    let rescheduling_pause = rescheduling_pause(builder.state(), heartbeats, builder.now);
     let nodes: Vec<_> = builder.state().nodes().cloned().collect();
     for node in nodes {
-        let (status, due) = verdict(&node, heartbeats, builder.now, brake);
+        let (status, due) = verdict(&node, heartbeats, builder.now, rescheduling_pause);
         match due {
             Some(due) if node.status == NodeStatus::Suspect => {
                 builder.hold(HoldSubject::Node(node.id), due, HoldReason::HeartbeatTimeout);
@@ -242,7 +246,7 @@ pub(crate) fn watch(builder: &mut PlanBuilder, heartbeats: &Heartbeats) {
             let silence = builder.now.since(heartbeats.last_contact(&node, builder.now)).as_secs_f32();
             let message = match status {
                 NodeStatus::Suspect if node.description.restarting => "its daemon is restarting".into(),
-                NodeStatus::Suspect => match brake {
+                NodeStatus::Suspect => match rescheduling_pause {
                     None | Some(ReschedulingPause { until: Some(_), .. }) => {
                         format!("not heard from for {silence:.1} s")
                     }
@@ -285,13 +289,13 @@ fn verdict(
     node: &Node,
     heartbeats: &Heartbeats,
     now: Timestamp,
-    brake: Option<ReschedulingPause>,
+    rescheduling_pause: Option<ReschedulingPause>,
 ) -> (NodeStatus, Option<Timestamp>) {
     let since = heartbeats.last_contact(node, now);
     let (suspect_after, down_after) = heartbeats.timeouts(node.id);
     let down_after = if node.description.restarting { down_after.max(RESTART_TIMEOUT) } else { down_after };
     let held = since.after(down_after.max(RESCHEDULING_PAUSE));
-    let down_at = match brake {
+    let down_at = match rescheduling_pause {
         None => since.after(down_after),
         Some(ReschedulingPause { until: None, .. }) => held,
         Some(ReschedulingPause { until: Some(until), .. }) => since.after(down_after).max(until).min(held),
@@ -494,6 +498,6 @@ mod tests {
         for node in &nodes[6..] {
             testbed.heartbeats.beat(*node, testbed.now);
         }
-        assert_eq!(brake(&testbed.state, &testbed.heartbeats, testbed.now), None);
+        assert_eq!(rescheduling_pause(&testbed.state, &testbed.heartbeats, testbed.now), None);
     }
 }

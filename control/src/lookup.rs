@@ -218,8 +218,9 @@ mod tests {
         testbed.tick();
         let count = |services: &[&str], nodes: &[&str], tasks: &[&str]| {
             let texts = |texts: &[&str]| texts.iter().map(ToString::to_string).collect::<Vec<_>>();
-            let asked = TaskSelection::find(&testbed.state, &texts(services), &texts(nodes), &texts(tasks));
-            asked.map(|asked| asked.of(&testbed.state).count())
+            let requested =
+                TaskSelection::find(&testbed.state, &texts(services), &texts(nodes), &texts(tasks));
+            requested.map(|requested| requested.of(&testbed.state).count())
         };
         assert_eq!(count(&[], &[], &[]), Ok(3));
         assert_eq!(count(&["web"], &["n1"], &[]), Ok(2));

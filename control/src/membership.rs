@@ -57,11 +57,11 @@ pub fn steps(state: &State, voters: &BTreeMap<RaftId, RaftMember>) -> Vec<Step> 
     steps
 }
 
-/// The first change that the leader proposes in a new cluster epoch (`incarnation`): it is the only manager, and the
+/// The first change that the leader proposes in a new cluster epoch (`epoch`): it is the only manager, and the
 /// other Raft members no longer exist. `None` once this is applied.
-pub fn start_anew(state: &State, incarnation: u64, node: NodeId, addr: &str) -> Option<Change> {
+pub fn start_anew(state: &State, epoch: u64, node: NodeId, addr: &str) -> Option<Change> {
     let cluster = state.cluster()?;
-    (cluster.incarnation < incarnation).then(|| Change::StartAnew { incarnation, node, addr: addr.into() })
+    (cluster.epoch < epoch).then(|| Change::StartAnew { epoch, node, addr: addr.into() })
 }
 
 #[cfg(test)]
@@ -72,8 +72,8 @@ mod tests {
     #[test]
     fn a_manager_that_cannot_be_added_keeps_no_other_from_leaving() {
         let mut testbed = Testbed::new();
-        for founder in testbed.state.nodes().map(|node| node.id).collect::<Vec<_>>() {
-            testbed.alter(founder, |node| (node.role, node.raft) = (Role::Worker, None));
+        for bootstrap_node in testbed.state.nodes().map(|node| node.id).collect::<Vec<_>>() {
+            testbed.alter(bootstrap_node, |node| (node.role, node.raft) = (Role::Worker, None));
         }
         let nodes = ["n1", "n2", "n3", "n4"].map(|host| testbed.node(host, 64));
         let mut manages = |node: usize, member: Option<u64>| {

@@ -108,7 +108,7 @@ mod tests {
 
         let networks: BTreeMap<NetworkId, String> =
             testbed.state.networks().map(|network| (network.id, network.name.clone())).collect();
-        let told = |from: &str, to: &str, port, protocol| {
+        let report = |from: &str, to: &str, port, protocol| {
             let find = |name: &str| testbed.state.service_named(name).expect("it is there").clone();
             let ways =
                 ways(&find(from), &find(to), port, protocol, |id| testbed.state.network(id).map(|n| &**n));
@@ -144,7 +144,7 @@ mod tests {
         ];
         for (from, to, port, protocol, yes, words, published) in table {
             let expected = (yes, words.to_owned(), published);
-            assert_eq!(told(from, to, port, protocol), expected, "{from} to {to}:{port}/{protocol}");
+            assert_eq!(report(from, to, port, protocol), expected, "{from} to {to}:{port}/{protocol}");
         }
     }
 }

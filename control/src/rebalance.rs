@@ -11,7 +11,7 @@ use crate::orchestrator::{self, AUTHOR};
 use crate::plan::{HoldReason, HoldSubject, PlanBuilder};
 use crate::rejection::Rejection;
 use crate::scheduler::{NodeSet, movable};
-use crate::state::{Answer, Change, State};
+use crate::state::{Change, RequestResult, State};
 use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub(crate) fn admit(
     state: &State,
     names: &[String],
     now: Timestamp,
-) -> Result<(Vec<Change>, Answer), Rejection> {
+) -> Result<(Vec<Change>, RequestResult), Rejection> {
     if state.level() < level::REBALANCE {
         return Err(Rejection::FailedPrecondition(
             "rebalancing requires all managers to run this version: upgrade the other managers first".into(),
@@ -52,7 +52,7 @@ pub(crate) fn admit(
     };
     let mut node_set = NodeSet::new(state, now, None);
     if services.iter().all(|service| next(&mut node_set, state, service, 1).is_empty()) {
-        return Ok((Vec::new(), Answer::Done));
+        return Ok((Vec::new(), RequestResult::Done));
     }
     // Moving the tasks of one service may make moves of another worthwhile.
     let begin = |service: &Arc<Service>| {
@@ -63,7 +63,7 @@ pub(crate) fn admit(
         (service.id, Change::SetRebalance { service: service.id, since: None, rebalance: Some(rebalance) })
     };
     let begun: BTreeMap<ServiceId, Change> = services.iter().map(begin).collect();
-    Ok((begun.into_values().collect(), Answer::Done))
+    Ok((begun.into_values().collect(), RequestResult::Done))
 }
 
 /// The reason why a service's tasks cannot be moved.

@@ -10,7 +10,7 @@ use crate::level;
 use crate::model::{Cluster, Description, JoinTokens, Node, NodeStatus, Rotation, Secret};
 use crate::plan::PlanBuilder;
 use crate::rejection::Rejection;
-use crate::state::{Answer, Change, State};
+use crate::state::{Change, RequestResult, State};
 use crate::support;
 use crate::time::Timestamp;
 use std::collections::BTreeSet;
@@ -170,7 +170,7 @@ pub(crate) fn rotate(
     state: &State,
     next: &NextRoot,
     now: Timestamp,
-) -> Result<(Vec<Change>, Answer), Rejection> {
+) -> Result<(Vec<Change>, RequestResult), Rejection> {
     let cluster = state.cluster().ok_or_else(crate::rejection::no_cluster)?;
     support::rotates(state)?;
     if cluster.ca_cert_pem != next.replaces {
@@ -205,11 +205,11 @@ pub(crate) fn rotate(
         moved: BTreeSet::new(),
     };
     let version = cluster.meta.version;
-    Ok((vec![Change::BeginRotation { version, rotation: Box::new(rotation) }], Answer::Done))
+    Ok((vec![Change::BeginRotation { version, rotation: Box::new(rotation) }], RequestResult::Done))
 }
 
 /// Completes a rotation without waiting for offline nodes.
-pub(crate) fn give_up(state: &State) -> Result<(Vec<Change>, Answer), Rejection> {
+pub(crate) fn give_up(state: &State) -> Result<(Vec<Change>, RequestResult), Rejection> {
     let cluster = state.cluster().ok_or_else(crate::rejection::no_cluster)?;
     let Some(rotation) = cluster.rotation.as_deref() else {
         return Err(Rejection::FailedPrecondition(
@@ -228,7 +228,7 @@ pub(crate) fn give_up(state: &State) -> Result<(Vec<Change>, Answer), Rejection>
             "the nodes have not received certificates from the new root CA yet: try again shortly".into(),
         ));
     }
-    Ok((vec![Change::EndRotation { version: cluster.meta.version }], Answer::Done))
+    Ok((vec![Change::EndRotation { version: cluster.meta.version }], RequestResult::Done))
 }
 
 /// Checks that a joining machine understands root rotations, if one is in progress.

@@ -73,7 +73,7 @@ fn on_node(service: &Service, task: &Task, node: &Node, port: u16) -> Option<Tar
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admission::{Answer, NetworkSpec, Request};
+    use crate::admission::{NetworkSpec, Request, RequestResult};
     use crate::ids::ServiceId;
     use crate::model::ServiceSpec;
     use crate::testing::{self, Testbed, spec};
@@ -96,8 +96,8 @@ mod tests {
     ) -> ServiceId {
         spec.labels = labels.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
         let networks = networks.iter().map(ToString::to_string).collect();
-        let answer = testbed.ask(&Request::CreateService { spec, networks });
-        let Ok(Answer::Service(service)) = answer else { panic!("{answer:?}") };
+        let response = testbed.ask(&Request::CreateService { spec, networks });
+        let Ok(RequestResult::Service(service)) = response else { panic!("{response:?}") };
         testbed.settle();
         service
     }
@@ -113,11 +113,11 @@ mod tests {
             let node = task.node.and_then(|node| state.node(node)).map(|node| &**node);
             target(service, task, node, &networks, client)
         });
-        let shown = found.map(|Target { addr, network }| match network {
+        let rendered = found.map(|Target { addr, network }| match network {
             Some(network) => format!("{}:{}", networks[&network].name, addr.port()),
             None => addr.to_string(),
         });
-        shown.collect()
+        rendered.collect()
     }
 
     #[test]

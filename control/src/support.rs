@@ -34,7 +34,7 @@ pub(crate) fn admits(
         require_on_all_nodes(state, level::COMPOSE, "support publishing a port on a specific address")?;
     }
     let mut containers = spec.task.containers.iter();
-    if containers.any(|it| it.profile.log.has_attributes()) && before.is_none_or(|it| it.task != spec.task) {
+    if containers.any(|it| it.options.log.has_attributes()) && before.is_none_or(|it| it.task != spec.task) {
         require_on_all_nodes(state, level::DOCKER_CLIENTS, "support the log options `env` and `labels`")?;
     }
     stores(state, spec)
@@ -138,13 +138,13 @@ mod tests {
     #[test]
     fn the_level_rises_with_the_last_manager_and_never_falls() {
         let mut testbed = Testbed::new();
-        let founder = crate::admission::first_ids(init().id_seed).1;
+        let bootstrap_node = crate::admission::first_ids(init().id_seed).1;
         let other = testbed.node("m2", 64);
         testbed.alter(other, |node| node.role = Role::Manager);
         let worker = testbed.node("w1", 64);
         testbed.tick();
         assert_eq!(testbed.state.level(), 1, "nobody has said more");
-        speaks(&mut testbed, founder, LATEST);
+        speaks(&mut testbed, bootstrap_node, LATEST);
         testbed.tick();
         assert_eq!(testbed.state.level(), 1, "m2 has not");
         speaks(&mut testbed, other, 9);
@@ -163,11 +163,12 @@ mod tests {
     #[test]
     fn a_change_beyond_the_level_is_detected_before_it_is_written() {
         let mut testbed = Testbed::new();
-        let once = || Change::Once { request: crate::RequestId(1), answer: crate::admission::Answer::Done };
+        let once =
+            || Change::Once { request: crate::RequestId(1), answer: crate::admission::RequestResult::Done };
         assert_eq!(testbed.state.beyond(&[once()]), Some(REQUESTS));
         assert_eq!(testbed.state.beyond(&[]), None);
-        let founder = crate::admission::first_ids(init().id_seed).1;
-        speaks(&mut testbed, founder, REQUESTS);
+        let bootstrap_node = crate::admission::first_ids(init().id_seed).1;
+        speaks(&mut testbed, bootstrap_node, REQUESTS);
         testbed.tick();
         assert_eq!(testbed.state.beyond(&[once()]), None);
     }
@@ -190,28 +191,30 @@ mod tests {
         use crate::admission::{NetworkSpec, Request};
 
         let mut testbed = Testbed::new();
-        let founder = crate::admission::first_ids(init().id_seed).1;
+        let bootstrap_node = crate::admission::first_ids(init().id_seed).1;
         let worker = testbed.node("w1", 64);
         let mut guarded = crate::testing::spec("db", 1);
         guarded.endpoint.allow.push("web".parse().expect("an entry"));
         let create = Request::CreateService { spec: guarded, networks: Vec::new() };
         let isolate = Request::CreateNetwork(NetworkSpec { isolated: true, ..NetworkSpec::new("shut") });
-        let told = |testbed: &mut Testbed| [testbed.words(&create), testbed.words(&isolate)];
-        assert!(told(&mut testbed).iter().all(|words| words.contains("required: 4")));
-        speaks(&mut testbed, founder, LATEST);
+        let report = |testbed: &mut Testbed| [testbed.message(&create), testbed.message(&isolate)];
+        assert!(report(&mut testbed).iter().all(|message| message.contains("required: 4")));
+        speaks(&mut testbed, bootstrap_node, LATEST);
         testbed.tick();
         assert!(
-            told(&mut testbed).iter().all(|words| words.contains("node w1") && words.contains("upgrade it"))
+            report(&mut testbed)
+                .iter()
+                .all(|message| message.contains("node w1") && message.contains("upgrade it"))
         );
         speaks(&mut testbed, worker, LATEST);
-        assert_eq!(told(&mut testbed), ["done", "done"]);
+        assert_eq!(report(&mut testbed), ["done", "done"]);
         // A node that is downgraded later does not block changes that leave the list as it is.
         speaks(&mut testbed, worker, OLDEST);
         let mut spec = testbed.state.service_named("db").expect("it was made").spec.clone();
         spec.labels.insert("x".into(), "y".into());
         let mut update = |spec: &crate::model::ServiceSpec| {
             let (service, networks) = ("db".to_owned(), Vec::new());
-            testbed.words(&Request::UpdateService { service, version: None, spec: spec.clone(), networks })
+            testbed.message(&Request::UpdateService { service, version: None, spec: spec.clone(), networks })
         };
         assert_eq!(update(&spec), "done");
         spec.endpoint.allow.push("more".parse().expect("an entry"));
@@ -223,13 +226,15 @@ mod tests {
         let mut testbed = Testbed::new();
         let old = Description { engine_version: "0.0.9".into(), ..Description::default() };
         check(&testbed.state, "n9", &old).expect("the cluster is of the oldest level");
-        let founder = crate::admission::first_ids(init().id_seed).1;
-        speaks(&mut testbed, founder, 2);
+        let bootstrap_node = crate::admission::first_ids(init().id_seed).1;
+        speaks(&mut testbed, bootstrap_node, 2);
         testbed.tick();
-        let told = check(&testbed.state, "n9", &old).expect_err("it is too old").to_string();
+        let report = check(&testbed.state, "n9", &old).expect_err("it is too old").to_string();
         assert!(
-            told.contains("n9 runs rswarm 0.0.9") && told.contains("level 1") && told.contains("level 2"),
-            "{told}"
+            report.contains("n9 runs rswarm 0.0.9")
+                && report.contains("level 1")
+                && report.contains("level 2"),
+            "{report}"
         );
         check(&testbed.state, "n9", &Description { level: 3, ..old }).expect("newer is fine");
     }

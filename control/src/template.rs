@@ -89,7 +89,7 @@ mod tests {
     #[test]
     #[rustfmt::skip]
     fn known_placeholders_are_filled_and_others_left_alone() {
-        let words = Placeholders::with((ServiceId(8), "web"), (Slot::Replica(3), TaskId(7)), ("0n1", "n1"));
+        let message = Placeholders::with((ServiceId(8), "web"), (Slot::Replica(3), TaskId(7)), ("0n1", "n1"));
         for (text, filled) in [
             ("plain",                                "plain"),
             ("{{.Service.Name}}-{{.Task.Slot}}",     "web-3"),
@@ -98,8 +98,8 @@ mod tests {
             ("{\"a\":{\"b\":1}} {{",                 "{\"a\":{\"b\":1}} {{"),
             ("{{{{.Task.Slot}}",                     "{{3"),
         ] {
-            assert_eq!(words.fill(text), filled);
+            assert_eq!(message.fill(text), filled);
         }
-        assert_eq!(words.fill("{{.Task.Name}}"), format!("web.3.{}", TaskId(7)));
+        assert_eq!(message.fill("{{.Task.Name}}"), format!("web.3.{}", TaskId(7)));
     }
 }

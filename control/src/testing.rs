@@ -1,6 +1,6 @@
 //! A small cluster for unit tests.
 
-use crate::admission::{self, Answer, Init, Join, Rejection, Request, Session};
+use crate::admission::{self, Init, Join, Rejection, Request, RequestResult, Session};
 use crate::control_loop::{ControlLoop, tick};
 use crate::ids::{NodeId, PayloadId, ServiceId, TaskId};
 use crate::liveness::Heartbeats;
@@ -42,19 +42,19 @@ impl Testbed {
         self.state.apply(self.index, &Proposal { changes, at: self.now })
     }
 
-    pub(crate) fn ask(&mut self, request: &Request) -> Result<Answer, Rejection> {
-        let (changes, answer) = admission::admit(&self.state, request, self.now)?;
+    pub(crate) fn ask(&mut self, request: &Request) -> Result<RequestResult, Rejection> {
+        let (changes, response) = admission::admit(&self.state, request, self.now)?;
         self.commit(changes).expect("what was just admitted can be applied");
-        Ok(answer)
+        Ok(response)
     }
 
     /// The result of a request, as a string.
-    pub(crate) fn words(&mut self, request: &Request) -> String {
+    pub(crate) fn message(&mut self, request: &Request) -> String {
         match self.ask(request) {
             Ok(_) => "done".into(),
-            Err(refused) => {
-                let kind = format!("{refused:?}");
-                format!("{}: {refused}", kind.split('(').next().unwrap_or_default())
+            Err(rejected) => {
+                let kind = format!("{rejected:?}");
+                format!("{}: {rejected}", kind.split('(').next().unwrap_or_default())
             }
         }
     }
@@ -69,7 +69,7 @@ impl Testbed {
         let (hostname, availability) = (hostname.to_owned(), Availability::Active);
         let session = (hostname.clone(), addr.clone(), description.clone());
         let join = Join { secret, hostname, addr, availability, description };
-        let Ok(Answer::Node(node)) = self.ask(&Request::Join(join)) else { panic!("a valid token") };
+        let Ok(RequestResult::Node(node)) = self.ask(&Request::Join(join)) else { panic!("a valid token") };
         let (hostname, addr, description) = session;
         self.ask(&Request::OpenSession(Session { node, hostname, addr, description })).expect("a member");
         self.heartbeats.beat(node, self.now);
@@ -95,7 +95,7 @@ impl Testbed {
 
     pub(crate) fn service(&mut self, spec: ServiceSpec) -> ServiceId {
         match self.ask(&Request::CreateService { spec, networks: vec![] }) {
-            Ok(Answer::Service(service)) => service,
+            Ok(RequestResult::Service(service)) => service,
             other => panic!("{other:?}"),
         }
     }
@@ -103,7 +103,7 @@ impl Testbed {
     /// Adds a payload for a secret or config.
     pub(crate) fn payload(&mut self, bytes: &[u8]) -> PayloadId {
         match self.ask(&Request::AddPayload(Opaque(bytes.into()))) {
-            Ok(Answer::Payload(id)) => id,
+            Ok(RequestResult::Payload(id)) => id,
             other => panic!("{other:?}"),
         }
     }

@@ -26,19 +26,19 @@ mod tests {
     fn a_global_service_that_fits_nowhere_says_why() {
         let mut testbed = Testbed::new();
         testbed.node("n1", 64);
-        let asked = |name: &str, constraint: &str| {
+        let requested = |name: &str, constraint: &str| {
             let constraint = constraint.parse().expect("a constraint");
             let mut spec = with_task(spec(name, 1), |task| task.placement.constraints.push(constraint));
             spec.mode = Mode::Global;
             spec
         };
-        let fits = testbed.service(asked("fits", "node.hostname==n1"));
-        let lost = testbed.service(asked("lost", "node.labels.disk==ssd"));
+        let fits = testbed.service(requested("fits", "node.hostname==n1"));
+        let lost = testbed.service(requested("lost", "node.labels.disk==ssd"));
         testbed.tick();
         assert_eq!(reasons(&testbed.state, fits), None);
-        let told = reasons(&testbed.state, lost).expect("no node has the label");
+        let report = reasons(&testbed.state, lost).expect("no node has the label");
         expect_test::expect!["lost has no tasks: no suitable node (1 node not ready; node.labels.disk==ssd does not hold on 1 node; n1 has no node.labels.disk)"]
-            .assert_eq(&told);
+            .assert_eq(&report);
         let replicated = testbed.service(spec("none", 0));
         assert_eq!(reasons(&testbed.state, replicated), None, "it is to have no tasks");
     }

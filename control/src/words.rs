@@ -1,7 +1,7 @@
 //! Enums whose variants each have a stable string name, for users and other programs.
 
 /// Declares such an enum.
-macro_rules! words {
+macro_rules! message {
     ($(#[$meta:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident = $word:literal,)* }) => {
         $(#[$meta])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -64,7 +64,7 @@ pub enum Action {
     /// container's process then gets the signal of [`OnChange`](crate::model::OnChange). A restarted daemon gets this
     /// for each running task, so it must be a no-op if nothing differs. Results in
     /// [`Observation::UpdatedInPlace`] or [`Observation::UpdateRejected`].
-    Retune {
+    UpdateInPlace {
         /// The task with its new limits and files.
         task: Box<AssignedTask>,
         /// Delay before the update, unless another effect arrives first.
@@ -435,7 +435,7 @@ fn step(
                 this.refusals = if others { 0 } else { this.refusals };
                 (this.applied_config, this.refused) = (config, false);
                 let delay = update_retry_delay(this.refusals);
-                effects.push(Action::Retune { task: Box::new(task.clone()), delay });
+                effects.push(Action::UpdateInPlace { task: Box::new(task.clone()), delay });
             }
         }
         (Some(_), _) => {}
@@ -610,8 +610,8 @@ impl LocalTask {
                         .as_ref()
                         .is_some_and(|applied_config| !applied_config.payloads.is_empty());
                     // Older managers and scripts match this exact text for a task without files.
-                    let refused = if has_files { "limits and files" } else { "limits" };
-                    self.error = format!("{UNTUNED}the {refused} asked for: {text}");
+                    let rejected = if has_files { "limits and files" } else { "limits" };
+                    self.error = format!("{UNTUNED}the {rejected} asked for: {text}");
                 }
                 (self.refusals, self.refused) = (self.refusals.saturating_add(1), true);
             }
@@ -694,8 +694,8 @@ impl std::fmt::Display for Effect {
         match &self.action {
             Action::Prepare(task) => write!(f, "prepare {}", task.id),
             Action::Start(task) => write!(f, "start {task}"),
-            Action::Retune { task, delay } if delay.is_zero() => write!(f, "retune {}", task.id),
-            Action::Retune { task, delay } => write!(f, "retune {} after {delay:?}", task.id),
+            Action::UpdateInPlace { task, delay } if delay.is_zero() => write!(f, "retune {}", task.id),
+            Action::UpdateInPlace { task, delay } => write!(f, "retune {} after {delay:?}", task.id),
             Action::Stop { task, grace, delay } if delay.is_zero() => {
                 write!(f, "stop {task} within {grace:?}")
             }

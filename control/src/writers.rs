@@ -89,7 +89,7 @@ pub fn warnings(state: &State, service: ServiceId) -> Vec<String> {
             .services()
             .filter(|other| other.id != service.id && is_stranger(other) && is_at_work(state, other));
         for other in others.filter(|other| volumes(&other.spec.task).any(|its| volume.is(&its))) {
-            let by_hand = other.spec.task.containers.iter().any(|container| container.profile.standalone);
+            let by_hand = other.spec.task.containers.iter().any(|container| container.options.standalone);
             let what = if by_hand { "container" } else { "service" };
             warnings.push(format!("{what} {} also writes to volume {name}", other.spec.name));
         }
@@ -123,19 +123,19 @@ mod tests {
     fn a_user_is_warned_of_other_writers_to_a_volume() {
         let mut testbed = Testbed::new();
         testbed.node("n1", 64);
-        let mut asked = |name: &str, replicas, task: TaskSpec| {
+        let mut requested = |name: &str, replicas, task: TaskSpec| {
             let mut spec = testing::spec(name, replicas);
             (spec.task, spec.update.order) = (Arc::new(task), UpdateOrder::StartFirst);
             let service = testbed.service(spec);
             testbed.tick();
             warnings(&testbed.state, service)
         };
-        assert_eq!(asked("db", 1, spec("data", false, &[])), [""; 0]);
-        assert_eq!(asked("reader", 1, spec("data", true, &[])), [""; 0]);
-        assert_eq!(asked("shards", 3, spec("shard-{{.Task.Slot}}", false, &[])), [""; 0]);
-        let told = asked("backup", 2, spec("data", false, &[]));
+        assert_eq!(requested("db", 1, spec("data", false, &[])), [""; 0]);
+        assert_eq!(requested("reader", 1, spec("data", true, &[])), [""; 0]);
+        assert_eq!(requested("shards", 3, spec("shard-{{.Task.Slot}}", false, &[])), [""; 0]);
+        let report = requested("backup", 2, spec("data", false, &[]));
         assert_eq!(
-            told,
+            report,
             [
                 "tasks of backup on the same node write to the same volume data; use `data-{{.Task.Slot}}` to give each its own",
                 "service db also writes to volume data"
@@ -153,9 +153,9 @@ mod tests {
             }
         };
         bound.containers[0].mounts = vec![bind("/srv/pg", "/data"), bind("/var/run/docker.sock", "/docker")];
-        let told = asked("bound", 1, bound);
+        let report = requested("bound", 1, bound);
         assert_eq!(
-            told,
+            report,
             ["with start-first, the old and new tasks on a node write to /srv/pg at the same time"]
         );
     }

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use rswarm_formats::short::rfc3339;
 use rswarm_proto::v1::enter_input::What as Input;
-use rswarm_proto::v1::enter_open::Door as Kind;
+use rswarm_proto::v1::enter_open::StreamKind as Kind;
 use rswarm_proto::v1::enter_output::What as Output;
 use serde_json::{Value as Json, json};
 use std::io;
@@ -28,7 +28,7 @@ const CHANNEL_CAPACITY: usize = 16;
 pub(crate) async fn read(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
     let path = path(call)?;
     let contents = path.ends_with("/.");
-    let copy = pb::CopyDoor { path: path.clone(), follow: contents, contents, ..Default::default() };
+    let copy = pb::CopyStream { path: path.clone(), follow: contents, contents, ..Default::default() };
     let mut stream = open(api, name, copy).await?;
     let mut begin = BytesMut::new();
     let stat = loop {
@@ -39,7 +39,7 @@ pub(crate) async fn read(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
             Some(Output::Stdout(bytes)) if begin.len() < PREAMBLE_BYTES_MAX => {
                 begin.extend_from_slice(&bytes)
             }
-            Some(Output::Failed(failed)) => return Err(missing(&path, name, &failed.words)),
+            Some(Output::Failed(failed)) => return Err(missing(&path, name, &failed.message)),
             _ => return Err(missing(&path, name, "the node sent no archive")),
         }
     };
@@ -67,7 +67,7 @@ async fn send(begin: Bytes, mut stream: TaskStream, sender: mpsc::Sender<io::Res
         chunk = match next {
             Ok(Some(Output::Stdout(bytes))) => Ok(bytes),
             Ok(Some(Output::ExitCode(0)) | None) => return,
-            Ok(Some(Output::Failed(failed))) => Err(io::Error::other(failed.words)),
+            Ok(Some(Output::Failed(failed))) => Err(io::Error::other(failed.message)),
             Ok(Some(_)) => Err(io::Error::other("the archive was truncated")),
             Err(failure) => Err(io::Error::other(failure.message)),
         };
@@ -76,7 +76,7 @@ async fn send(begin: Bytes, mut stream: TaskStream, sender: mpsc::Sender<io::Res
 
 /// Unpacks an archive into a directory.
 pub(crate) async fn write(api: &Api, call: &mut Call, name: &str) -> Result<Reply, Failure> {
-    let copy = pb::CopyDoor {
+    let copy = pb::CopyStream {
         path: path(call)?,
         into: true,
         follow: true,
@@ -96,7 +96,7 @@ pub(crate) async fn write(api: &Api, call: &mut Call, name: &str) -> Result<Repl
     let _ = sender.send(input(Input::End(true))).await;
     match stream.next().await? {
         Some(Output::ExitCode(0)) => Ok(Reply::empty(StatusCode::OK)),
-        Some(Output::Failed(failed)) => Err(Failure::invalid(failed.words)),
+        Some(Output::Failed(failed)) => Err(Failure::invalid(failed.message)),
         _ => Err(Failure::new(
             StatusCode::INTERNAL_SERVER_ERROR,
             "the stream to the container closed unexpectedly",
@@ -104,7 +104,7 @@ pub(crate) async fn write(api: &Api, call: &mut Call, name: &str) -> Result<Repl
     }
 }
 
-async fn open(api: &Api, name: &str, copy: pb::CopyDoor) -> Result<TaskStream, Failure> {
+async fn open(api: &Api, name: &str, copy: pb::CopyStream) -> Result<TaskStream, Failure> {
     let mut client = api.client().await?;
     let task = Containers::fetch(&mut client).await?.find(name)?.state.task.clone();
     TaskStream::open(api, &mut client, task, Kind::Copy(copy), false).await
@@ -172,7 +172,7 @@ fn mode(bits: u64, kind: u8) -> u64 {
         _ => 0,
     };
     let special: [(u64, u64); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
-    let special: u64 = special.iter().filter(|(bit, _)| bits & bit != 0).map(|(_, shown)| shown).sum();
+    let special: u64 = special.iter().filter(|(bit, _)| bits & bit != 0).map(|(_, rendered)| rendered).sum();
     (bits & 0o777) | special | kind
 }
 
@@ -196,19 +196,19 @@ mod tests {
         archive.extend([0; BLOCK]);
         assert_eq!(stat("/etc", &archive), None);
         archive.extend(header(b'5', "0001777", "00000000000", ""));
-        let told = stat("/etc/", &archive).expect("it is whole");
+        let report = stat("/etc/", &archive).expect("it is whole");
         assert_eq!(
-            (&told["name"], &told["mode"]),
+            (&report["name"], &report["mode"]),
             (&json!("etc"), &json!((1_u64 << 31) | (1 << 20) | 0o777))
         );
-        assert_eq!(told["mtime"], "2026-11-20T23:07:07Z");
+        assert_eq!(report["mtime"], "2026-11-20T23:07:07Z");
     }
 
     #[test]
     fn a_link_names_its_target() {
-        let told = stat("/a/b", &header(b'2', "0000777", "0", "c")).expect("it is whole");
-        assert_eq!((&told["name"], &told["linkTarget"]), (&json!("b"), &json!("c")));
-        assert_eq!(told["mode"], (1_u64 << 27) | 0o777);
+        let report = stat("/a/b", &header(b'2', "0000777", "0", "c")).expect("it is whole");
+        assert_eq!((&report["name"], &report["linkTarget"]), (&json!("b"), &json!("c")));
+        assert_eq!(report["mode"], (1_u64 << 27) | 0o777);
         assert_eq!(stat("/", &header(b'0', "0000644", "17", "")).expect("it is whole")["size"], 15);
     }
 }

@@ -52,12 +52,12 @@ impl Connections {
         self.open.spawn(async move {
             let _permit = permit;
             let Some(stream) = opened.await else { return };
-            let answer = |request| answer(api.clone(), request);
+            let response = |request| answer(api.clone(), request);
             let served = http1::Builder::new()
                 .timer(TokioTimer::new())
                 .header_read_timeout(HEADER_TIMEOUT)
                 .max_buf_size(HEADER_BYTES_MAX)
-                .serve_connection(TokioIo::new(stream), service_fn(answer))
+                .serve_connection(TokioIo::new(stream), service_fn(response))
                 .with_upgrades();
             if let Err(error) = served.await {
                 tracing::debug!(%error, "Docker API connection failed");

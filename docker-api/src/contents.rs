@@ -14,8 +14,8 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &["id", "label", "name", "names"])?;
     let all: Vec<(Content, _)> = api.client().await?.contents(kind(call).into(), &[], true).await?;
     let passing = all.iter().filter(|(content, _)| passes(&filters, content));
-    let shown: Vec<Value> = passing.map(|(of, bytes)| content(of, bytes.as_deref())).collect();
-    Ok(Reply::value(&shown.into()))
+    let rendered: Vec<Value> = passing.map(|(of, bytes)| content(of, bytes.as_deref())).collect();
+    Ok(Reply::value(&rendered.into()))
 }
 
 pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure> {

@@ -280,11 +280,11 @@ mod tests {
 
     #[test]
     fn an_event_of_a_service_has_the_attributes_that_swarm_cronjob_reads() {
-        let told = heard(r#"{"type":{"service":true}}"#, &event("service")).expect("it is wanted");
-        assert_eq!(told["Actor"]["Attributes"], json!({ "name": "web", "updatestate.new": "completed" }));
-        assert_eq!((&told["Type"], &told["scope"]), (&json!("service"), &json!("swarm")));
+        let report = heard(r#"{"type":{"service":true}}"#, &event("service")).expect("it is wanted");
+        assert_eq!(report["Actor"]["Attributes"], json!({ "name": "web", "updatestate.new": "completed" }));
+        assert_eq!((&report["Type"], &report["scope"]), (&json!("service"), &json!("swarm")));
         assert_eq!(
-            (&told["time"], &told["timeNano"]),
+            (&report["time"], &report["timeNano"]),
             (&json!(1_795_216_027), &json!(1_795_216_027_500_000_000_u64))
         );
     }
@@ -298,10 +298,10 @@ mod tests {
             node: "n1".into(),
             ..event("container")
         };
-        let told = heard(r#"{"service":["web"],"event":["die"]}"#, &die).expect("it is wanted");
-        assert_eq!((&told["status"], &told["scope"]), (&json!("die"), &json!("local")));
-        assert_eq!(told["id"], container_id::container_id(TaskId(9)));
-        assert_eq!(told["Actor"]["Attributes"]["com.docker.swarm.service.name"], "web");
+        let report = heard(r#"{"service":["web"],"event":["die"]}"#, &die).expect("it is wanted");
+        assert_eq!((&report["status"], &report["scope"]), (&json!("die"), &json!("local")));
+        assert_eq!(report["id"], container_id::container_id(TaskId(9)));
+        assert_eq!(report["Actor"]["Attributes"]["com.docker.swarm.service.name"], "web");
         die.node = "n2".into();
         assert_eq!(heard("", &die), None);
     }

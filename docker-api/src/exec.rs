@@ -7,7 +7,7 @@ use http::StatusCode;
 use rswarm_formats::docker::field;
 use rswarm_proto::secret::random;
 use rswarm_proto::v1::enter_input::What as Input;
-use rswarm_proto::v1::enter_open::Door as Kind;
+use rswarm_proto::v1::enter_open::StreamKind as Kind;
 use serde_json::{Value as Json, json};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -35,7 +35,7 @@ struct Exec {
     id: String,
     container: String,
     task: String,
-    door: pb::ExecDoor,
+    stream_kind: pb::ExecStream,
     progress: Progress,
 }
 
@@ -50,7 +50,12 @@ enum Progress {
 impl Exec {
     /// The size of its configuration in memory.
     fn bytes(&self) -> usize {
-        let texts = self.door.args.iter().chain(&self.door.env).chain([&self.door.user, &self.door.workdir]);
+        let texts = self
+            .stream_kind
+            .args
+            .iter()
+            .chain(&self.stream_kind.env)
+            .chain([&self.stream_kind.user, &self.stream_kind.workdir]);
         texts.map(|text| size_of::<String>() + text.len()).sum()
     }
 }
@@ -136,19 +141,19 @@ pub(crate) async fn create(api: &Api, call: &mut Call, name: &str) -> Result<Rep
     let body = call.json().await?;
     let container = running(api, name).await?;
     let id = format!("{:032x}{:032x}", u128::from_le_bytes(random()), u128::from_le_bytes(random()));
-    let (task, door) = (container.task, door(&body)?);
+    let (task, stream_kind) = (container.task, stream_kind(&body)?);
     api.execs.add(Exec {
         id: id.clone(),
         container: container.id,
         task,
-        door,
+        stream_kind,
         progress: Progress::Created,
     })?;
     Ok(Reply::json(&json!({ "Id": id })).status(StatusCode::CREATED))
 }
 
 /// Parses the exec configuration in a request body.
-pub(crate) fn door(body: &Json) -> Result<pb::ExecDoor, Failure> {
+pub(crate) fn stream_kind(body: &Json) -> Result<pb::ExecStream, Failure> {
     let texts = |key: &str| -> Vec<String> {
         let values = field(body, key).as_array().into_iter().flatten();
         values.filter_map(Json::as_str).map(str::to_owned).collect()
@@ -161,7 +166,7 @@ pub(crate) fn door(body: &Json) -> Result<pb::ExecDoor, Failure> {
     if field(body, "Privileged") == true {
         return Err(Failure::unsupported("privileged exec is not supported"));
     }
-    Ok(pb::ExecDoor {
+    Ok(pb::ExecStream {
         args,
         env: texts("Env"),
         user: text("User"),
@@ -183,16 +188,16 @@ fn console(body: &Json) -> pb::WindowSize {
 pub(crate) async fn start(api: &Api, call: &mut Call, id: &str) -> Result<Reply, Failure> {
     let body = call.json().await?;
     let mut client = api.client().await?;
-    let Exec { task, mut door, .. } = api.execs.begin(id)?;
+    let Exec { task, mut stream_kind, .. } = api.execs.begin(id)?;
     let run = Run::new(api, id);
-    door.detach = field(&body, "Detach") == true;
-    let (detach, tty) = (door.detach, door.tty.is_some());
-    let opened = TaskStream::open(api, &mut client, task, Kind::Exec(door), tty).await?;
+    stream_kind.detach = field(&body, "Detach") == true;
+    let (detach, tty) = (stream_kind.detach, stream_kind.tty.is_some());
+    let opened = TaskStream::open(api, &mut client, task, Kind::Exec(stream_kind), tty).await?;
     if detach {
         let failed = opened.failed().cloned();
         run.ended(failed.as_ref().map(|failed| failed.code));
         return match failed {
-            Some(failed) => Err(Failure::invalid(failed.words)),
+            Some(failed) => Err(Failure::invalid(failed.message)),
             None => Ok(Reply::empty(StatusCode::OK)),
         };
     }
@@ -206,7 +211,7 @@ fn connect(call: &mut Call, run: Run, opened: TaskStream) -> Result<Reply, Failu
 }
 
 pub(crate) fn inspect(api: &Api, id: &str) -> Result<Reply, Failure> {
-    let Exec { id, container, door, progress, .. } = api.execs.get(id)?;
+    let Exec { id, container, stream_kind, progress, .. } = api.execs.get(id)?;
     let code = match progress {
         Progress::Ended(code) => code,
         Progress::Created | Progress::Running => None,
@@ -217,13 +222,13 @@ pub(crate) fn inspect(api: &Api, id: &str) -> Result<Reply, Failure> {
         "Running": progress == Progress::Running,
         "ExitCode": code,
         "ProcessConfig": {
-            "tty": door.tty.is_some(),
-            "entrypoint": door.args.first(),
-            "arguments": door.args.get(1..).unwrap_or_default(),
+            "tty": stream_kind.tty.is_some(),
+            "entrypoint": stream_kind.args.first(),
+            "arguments": stream_kind.args.get(1..).unwrap_or_default(),
             "privileged": false,
-            "user": door.user,
+            "user": stream_kind.user,
         },
-        "OpenStdin": door.stdin,
+        "OpenStdin": stream_kind.stdin,
         "OpenStdout": true,
         "OpenStderr": true,
         "CanRemove": false,
@@ -255,8 +260,8 @@ pub(crate) async fn resize_container(api: &Api, call: &Call, name: &str) -> Resu
 
 pub(crate) async fn attach(api: &Api, call: &mut Call, name: &str) -> Result<Reply, Failure> {
     let container = running(api, name).await?;
-    let door = Kind::Attach(pb::AttachDoor { stdin: call.flag("stdin"), size: None });
-    let opened = TaskStream::open(api, &mut api.client().await?, container.task, door, false).await?;
+    let stream_kind = Kind::Attach(pb::AttachStream { stdin: call.flag("stdin"), size: None });
+    let opened = TaskStream::open(api, &mut api.client().await?, container.task, stream_kind, false).await?;
     connect(call, Run::new(api, &container.id), opened)
 }
 
@@ -282,8 +287,8 @@ mod tests {
 
     fn exec(id: &str) -> Exec {
         let (container, task) = (String::new(), String::new());
-        let door = pb::ExecDoor::default();
-        Exec { id: id.into(), container, task, door, progress: Progress::Created }
+        let stream_kind = pb::ExecStream::default();
+        Exec { id: id.into(), container, task, stream_kind, progress: Progress::Created }
     }
 
     #[test]
@@ -326,7 +331,7 @@ mod tests {
         let execs = Execs::default();
         let long = |id: &str, bytes| {
             let mut long = exec(id);
-            long.door.args = vec!["x".repeat(bytes)];
+            long.stream_kind.args = vec!["x".repeat(bytes)];
             long
         };
         for number in 0..4 {
@@ -341,10 +346,10 @@ mod tests {
         let body = json!({
             "Cmd": ["ls", "-l"], "Env": null, "Tty": true, "ConsoleSize": [40, 0], "User": "www", "AttachStdin": false,
         });
-        let door = door(&body).expect("it is a program");
-        assert_eq!((door.args.join(" ").as_str(), door.user.as_str()), ("ls -l", "www"));
-        assert_eq!(door.tty, Some(pb::WindowSize { rows: 40, columns: 80 }));
-        assert!(super::door(&json!({ "Cmd": [] })).is_err());
-        assert!(super::door(&json!({ "Cmd": ["ls"], "Privileged": true })).is_err());
+        let stream_kind = stream_kind(&body).expect("it is a program");
+        assert_eq!((stream_kind.args.join(" ").as_str(), stream_kind.user.as_str()), ("ls -l", "www"));
+        assert_eq!(stream_kind.tty, Some(pb::WindowSize { rows: 40, columns: 80 }));
+        assert!(super::stream_kind(&json!({ "Cmd": [] })).is_err());
+        assert!(super::stream_kind(&json!({ "Cmd": ["ls"], "Privileged": true })).is_err());
     }
 }

@@ -61,7 +61,7 @@ impl From<tonic::Status> for Failure {
 }
 
 impl From<rswarm_formats::note::Rejection> for Failure {
-    fn from(refused: rswarm_formats::note::Rejection) -> Self {
-        Self::invalid(refused.to_string())
+    fn from(rejected: rswarm_formats::note::Rejection) -> Self {
+        Self::invalid(rejected.to_string())
     }
 }

@@ -40,7 +40,7 @@ pub fn body(bytes: &[u8]) {
         let _ = read::content(&json, kind);
     }
     let _ = volumes::request(&json);
-    let _ = exec::door(&json);
+    let _ = exec::stream_kind(&json);
 }
 
 /// Checks a round trip, because clients update a service by sending back a modified copy.

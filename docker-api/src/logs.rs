@@ -47,7 +47,7 @@ pub(crate) async fn read(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     };
     let is_terminal = task.containers.first().is_some_and(|container| container.tty);
     let lines = client.control.logs(masked(request)).await?.into_inner();
-    let (sink, pieces) = mpsc::channel(CHANNEL_CAPACITY);
+    let (sink, chunks) = mpsc::channel(CHANNEL_CAPACITY);
     let log_details = with_details.then(|| LogDetails {
         client,
         attributes: task.containers.first().map(crate::log_attributes::encode).unwrap_or_default(),
@@ -56,7 +56,7 @@ pub(crate) async fn read(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let output =
         Output { stdout, stderr, with_times, is_terminal, log_details, partial_lines: BTreeMap::new() };
     tokio::spawn(output.copy(lines, sink));
-    Ok(Reply::stream(streams::kind(is_terminal, call.version), pieces))
+    Ok(Reply::stream(streams::kind(is_terminal, call.version), chunks))
 }
 
 /// The state of a log stream to a client.
@@ -81,7 +81,7 @@ impl Output {
                 next = lines.message() => next,
             };
             let chunk = match next {
-                Ok(Some(line)) => self.piece(line).await,
+                Ok(Some(line)) => self.chunk(line).await,
                 Ok(None) => break,
                 Err(status) => {
                     let message = format!("the log stream was interrupted: {}\n", status.message());
@@ -105,7 +105,7 @@ impl Output {
     }
 
     /// Returns a line once it is complete. Long lines arrive in chunks, possibly interleaved with other streams' lines.
-    async fn piece(&mut self, next: pb::LogLine) -> Option<Bytes> {
+    async fn chunk(&mut self, next: pb::LogLine) -> Option<Bytes> {
         // A note says that the lines of a task are missing.
         if !next.note.is_empty() {
             return Some(self.line(&next.task_id, true, next.at_ns, next.note.as_bytes()).await);
@@ -196,18 +196,18 @@ mod tests {
     #[tokio::test]
     async fn each_line_is_one_frame() {
         let mut output = output(false);
-        assert_eq!(output.piece(line("1", "one ", true)).await, None);
-        let other = output.piece(line("2", "other", false)).await.expect("a line");
+        assert_eq!(output.chunk(line("1", "one ", true)).await, None);
+        let other = output.chunk(line("2", "other", false)).await.expect("a line");
         assert_eq!(&other[..], b"\x01\0\0\0\0\0\0\x1b2026-11-20T23:07:07Z other\n");
-        let whole = output.piece(line("1", "line", false)).await.expect("a line");
+        let whole = output.chunk(line("1", "line", false)).await.expect("a line");
         assert!(whole.ends_with(b" one line\n"), "{whole:?}");
         let unwanted = pb::LogLine { stderr: true, ..line("1", "error", false) };
-        assert_eq!(output.piece(unwanted).await, None);
+        assert_eq!(output.chunk(unwanted).await, None);
     }
 
     #[tokio::test]
     async fn a_terminal_has_no_frames() {
-        let text = output(true).piece(line("1", "one", false)).await.expect("a line");
+        let text = output(true).chunk(line("1", "one", false)).await.expect("a line");
         assert_eq!(&text[..], b"2026-11-20T23:07:07Z one\n");
     }
 }

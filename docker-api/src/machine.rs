@@ -7,7 +7,7 @@ pub(crate) fn kernel() -> String {
     read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().to_owned()
 }
 
-pub(crate) fn processors() -> u64 {
+pub(crate) fn cpus() -> u64 {
     std::thread::available_parallelism().map_or(1, |count| count.get() as u64)
 }
 

@@ -71,7 +71,7 @@ pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     let (spec, notes) = read::network(&json)?;
     // Compose expects a bridge network for standalone containers, which it would then fail to create.
     if spec.labels.contains_key("com.docker.compose.network") && field(&json, "Driver") != "overlay" {
-        return crate::containers::refuse();
+        return crate::containers::reject();
     }
     let request = pb::CreateNetworkRequest::from(&spec);
     let created = api.client().await?.control.create_network(request).await?.into_inner();

@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn credentials_are_read_in_all_forms() {
-        let said = |text: String| {
+        let output = |text: String| {
             let mut headers = HeaderMap::new();
             headers.insert("x-registry-auth", text.parse().expect("a value"));
             read(&headers).map_err(|failure| failure.status.as_u16())
@@ -60,12 +60,12 @@ mod tests {
         let json = r#"{"username":"ann","password":"~~~???","serveraddress":"lan:5000"}"#;
         let ann = Some(json!({ "username": "ann", "password": "~~~???" }));
         for engine in [BASE64_STANDARD, BASE64_URL_SAFE, BASE64_URL_SAFE_NO_PAD] {
-            assert_eq!(said(engine.encode(json)), Ok(ann.clone()));
+            assert_eq!(output(engine.encode(json)), Ok(ann.clone()));
         }
-        let token = said(BASE64_URL_SAFE.encode(r#"{"username":"ann","identitytoken":"t"}"#));
+        let token = output(BASE64_URL_SAFE.encode(r#"{"username":"ann","identitytoken":"t"}"#));
         assert_eq!(token, Ok(Some(json!({ "identitytoken": "t" }))));
-        assert_eq!((said(BASE64_URL_SAFE.encode("{}")), said(String::new())), (Ok(None), Ok(None)));
-        assert_eq!((said("!".to_owned()), said(BASE64_URL_SAFE.encode("x"))), (Err(400), Err(400)));
+        assert_eq!((output(BASE64_URL_SAFE.encode("{}")), output(String::new())), (Ok(None), Ok(None)));
+        assert_eq!((output("!".to_owned()), output(BASE64_URL_SAFE.encode("x"))), (Err(400), Err(400)));
         assert_eq!(read(&HeaderMap::new()).ok(), Some(None));
     }
 }

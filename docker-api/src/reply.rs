@@ -64,15 +64,15 @@ impl Reply {
     }
 
     /// A long response. Each chunk is produced while the client reads the previous one.
-    pub(crate) fn chunked(kind: &'static str, pieces: impl Iterator<Item = Bytes> + Send + 'static) -> Self {
+    pub(crate) fn chunked(kind: &'static str, chunks: impl Iterator<Item = Bytes> + Send + 'static) -> Self {
         let (sender, receiver) = mpsc::channel(1);
-        tokio::spawn(send_chunks(pieces, WRITE_TIMEOUT, sender));
+        tokio::spawn(send_chunks(chunks, WRITE_TIMEOUT, sender));
         Self::stream(kind, receiver)
     }
 
     /// Streams chunks until the sender is dropped. A slow client applies backpressure to the sender.
-    pub(crate) fn stream(kind: &'static str, pieces: mpsc::Receiver<io::Result<Bytes>>) -> Self {
-        let frames = ReceiverStream::new(pieces).map(|chunk| chunk.map(Frame::data));
+    pub(crate) fn stream(kind: &'static str, chunks: mpsc::Receiver<io::Result<Bytes>>) -> Self {
+        let frames = ReceiverStream::new(chunks).map(|chunk| chunk.map(Frame::data));
         let mut response = Response::new(BodyExt::boxed(StreamBody::new(frames)));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
         Self(response)
@@ -122,16 +122,16 @@ fn cut(mut rest: Bytes) -> impl Iterator<Item = Bytes> {
 
 /// Sends a long response. If the client stops reading, the rest is dropped and the response is aborted.
 pub(crate) async fn send_chunks(
-    mut pieces: impl Iterator<Item = Bytes>,
+    mut chunks: impl Iterator<Item = Bytes>,
     time_limit: Duration,
     sender: mpsc::Sender<io::Result<Bytes>>,
 ) {
-    while let Some(chunk) = pieces.next() {
+    while let Some(chunk) = chunks.next() {
         match timeout(time_limit, sender.send(Ok(chunk))).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return,
             Err(_) => {
-                drop(pieces);
+                drop(chunks);
                 let _ = sender.send(Err(io::Error::other("the client stopped reading the response"))).await;
                 return;
             }

@@ -5,7 +5,7 @@ use crate::{
     networks, nodes, services, swarm, system, tasks, volumes,
 };
 use http::{Method, StatusCode};
-use rswarm_proto::v1::task_ask::What;
+use rswarm_proto::v1::task_action_request::What;
 
 /// Dispatches a request. Unknown routes get 501.
 pub(crate) async fn answer(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
@@ -95,7 +95,7 @@ pub(crate) async fn answer(api: &Api, call: &mut Call) -> Result<Reply, Failure>
         ("POST", ["swarm", "update"]) => swarm::update(api, call).await,
         ("POST", ["swarm", "unlock"]) => swarm::unlock(),
         ("DELETE", ["containers", name]) => containers::remove(api, name).await,
-        ("POST" | "DELETE", ["containers", ..] | ["commit"]) => containers::refuse(),
+        ("POST" | "DELETE", ["containers", ..] | ["commit"]) => containers::reject(),
         _ => Err(unknown(call)),
     }
 }

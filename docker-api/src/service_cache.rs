@@ -62,9 +62,9 @@ impl ServiceCache {
         self.key_of(service.id.to_string(), status, ("in state", version, updated_at.0))
     }
 
-    fn key_of(&self, id: String, status: Option<&pb::ServiceStatus>, shown: impl Hash) -> Key {
+    fn key_of(&self, id: String, status: Option<&pb::ServiceStatus>, rendered: impl Hash) -> Key {
         let status = status.map(|status| (status.running, status.desired, status.completed, status.total));
-        (id, self.cache.hasher.hash_one((self.networks, status, shown)))
+        (id, self.cache.hasher.hash_one((self.networks, status, rendered)))
     }
 
     /// The JSON of a service, if it is cached.

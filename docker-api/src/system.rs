@@ -101,7 +101,7 @@ pub(crate) async fn info(api: &Api) -> Result<Reply, Failure> {
         "Architecture": std::env::consts::ARCH,
         "IndexServerAddress": "https://index.docker.io/v1/",
         // A lab node gets only a share of the machine.
-        "NCPU": if node.is_some() { capacity.nano_cpus / 1_000_000_000 } else { machine::processors() },
+        "NCPU": if node.is_some() { capacity.nano_cpus / 1_000_000_000 } else { machine::cpus() },
         "MemTotal": if node.is_some() { capacity.memory_bytes } else { machine::memory_bytes() },
         "DockerRootDir": status.state_dir,
         "Labels": described.labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>(),

@@ -7,7 +7,7 @@ use http::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
 use http::{HeaderValue, StatusCode};
 use hyper_util::rt::TokioIo;
 use rswarm_proto::v1::enter_input::What as Input;
-use rswarm_proto::v1::enter_open::Door as Kind;
+use rswarm_proto::v1::enter_open::StreamKind as Kind;
 use rswarm_proto::v1::enter_output::What as Output;
 use std::io;
 use std::time::Duration;
@@ -54,7 +54,7 @@ impl TaskStream {
             Failure::new(StatusCode::SERVICE_UNAVAILABLE, message)
         })?;
         let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
-        let open = input(Input::Open(pb::EnterOpen { task, door: Some(kind) }));
+        let open = input(Input::Open(pb::EnterOpen { task, stream_kind: Some(kind) }));
         // Cannot fail: the channel is empty and the receiver is alive.
         let _ = sender.send(open).await;
         let output = client.containers.enter(ReceiverStream::new(receiver)).await?.into_inner();
@@ -63,7 +63,7 @@ impl TaskStream {
             match stream.next().await? {
                 Some(Output::Opened(_)) => return Ok(stream),
                 Some(Output::Streams(streams)) => stream.tty = streams.tty,
-                Some(Output::Room(bytes)) => stream.credit = bytes,
+                Some(Output::Credit(bytes)) => stream.credit = bytes,
                 Some(Output::Failed(failed)) => {
                     stream.failed = Some(failed);
                     return Ok(stream);
@@ -144,7 +144,7 @@ impl TaskStream {
         let (mut reader, mut writer) = tokio::io::split(connection);
         let code = match self.failed.take() {
             Some(failed) => {
-                let message = streams::chunk(self.tty, true, format!("{}\r\n", failed.words).as_bytes());
+                let message = streams::chunk(self.tty, true, format!("{}\r\n", failed.message).as_bytes());
                 let _ = writer.write_all(&message).await;
                 Some(failed.code)
             }
@@ -191,14 +191,14 @@ impl TaskStream {
             let chunk = match message.ok()??.what? {
                 Output::Stdout(bytes) => streams::chunk(self.tty, false, &bytes),
                 Output::Stderr(bytes) => streams::chunk(self.tty, true, &bytes),
-                Output::Room(bytes) => {
+                Output::Credit(bytes) => {
                     self.credit = bytes;
                     continue;
                 }
                 Output::ExitCode(code) => return Some(code),
                 Output::Failed(failed) => {
-                    let words = format!("{}\r\n", failed.words);
-                    let _ = writer.write_all(&streams::chunk(self.tty, true, words.as_bytes())).await;
+                    let text = format!("{}\r\n", failed.message);
+                    let _ = writer.write_all(&streams::chunk(self.tty, true, text.as_bytes())).await;
                     return Some(failed.code);
                 }
                 Output::Opened(_) | Output::End(_) | Output::Streams(_) => continue,

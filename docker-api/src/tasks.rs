@@ -40,10 +40,10 @@ struct Found {
 
 impl Found {
     fn in_state(state: &State, filters: &Filters) -> Result<Self, Rejection> {
-        let asked = TaskSelection::find(state, filters.values("service"), filters.values("node"), &[])?;
+        let requested = TaskSelection::find(state, filters.values("service"), filters.values("node"), &[])?;
         Ok(Self {
             // Only the pointers are copied.
-            tasks: asked.of(state).cloned().collect(),
+            tasks: requested.of(state).cloned().collect(),
             owners: state.services().map(|service| (service.id, service.clone())).collect(),
             homes: state.nodes().map(|node| (node.id, node.clone())).collect(),
             networks: networks::of(state),

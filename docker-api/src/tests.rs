@@ -32,10 +32,13 @@ async fn lists_come_from_the_state_and_without_one_from_the_daemon() {
     for path in ["/services", "/services?status=1", "/tasks"] {
         let listed = get(path, Ok(Some(Arc::default()))).await;
         assert!(listed.starts_with("HTTP/1.1 200 ") && listed.ends_with("\r\n\r\n[]"), "{path}: {listed}");
-        let asked = get(path, Ok(None)).await;
-        assert!(asked.starts_with("HTTP/1.1 503 ") && asked.contains("rswarm daemon"), "{path}: {asked}");
-        let refused = get(path, Err(Status::unavailable("there is no leader"))).await;
-        assert!(refused.starts_with("HTTP/1.1 503 "), "{path}: {refused}");
-        assert!(refused.contains("there is no leader"), "{path}: {refused}");
+        let requested = get(path, Ok(None)).await;
+        assert!(
+            requested.starts_with("HTTP/1.1 503 ") && requested.contains("rswarm daemon"),
+            "{path}: {requested}"
+        );
+        let rejected = get(path, Err(Status::unavailable("there is no leader"))).await;
+        assert!(rejected.starts_with("HTTP/1.1 503 "), "{path}: {rejected}");
+        assert!(rejected.contains("there is no leader"), "{path}: {rejected}");
     }
 }

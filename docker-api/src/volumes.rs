@@ -156,9 +156,9 @@ mod tests {
 
     #[test]
     fn other_drivers_are_refused() {
-        let refused = |json: Json| request(&json).expect_err("it is not possible").status.as_u16();
-        assert_eq!(refused(json!({ "Driver": "nfs" })), 404);
-        assert_eq!(refused(json!({ "ClusterVolumeSpec": { "Group": "g" } })), 501);
-        assert_eq!(refused(json!({ "Labels": { "a": 1 } })), 400);
+        let rejected = |json: Json| request(&json).expect_err("it is not possible").status.as_u16();
+        assert_eq!(rejected(json!({ "Driver": "nfs" })), 404);
+        assert_eq!(rejected(json!({ "ClusterVolumeSpec": { "Group": "g" } })), 501);
+        assert_eq!(rejected(json!({ "Labels": { "a": 1 } })), 400);
     }
 }

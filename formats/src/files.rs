@@ -107,7 +107,7 @@ pub struct Declared {
 impl Declared {
     /// Whether nothing in the files was rejected.
     pub fn is_whole(&self) -> bool {
-        self.diagnostics.iter().all(|remark| remark.outcome != Outcome::Rejected)
+        self.diagnostics.iter().all(|warning| warning.outcome != Outcome::Rejected)
     }
 
     /// Leaves only the `named` services, with their dependencies if `has_dependencies`, and the objects that they use.
@@ -123,7 +123,7 @@ impl Declared {
         let mut used = BTreeSet::new();
         for ServiceDraft { spec, networks, .. } in self.services.values() {
             used.extend(networks.iter().map(|joined| ("network", joined.network.as_str())));
-            let files = spec.task.containers.iter().flat_map(|container| container.profile.files());
+            let files = spec.task.containers.iter().flat_map(|container| container.options.files());
             used.extend(files.map(|(kind, file)| (kind.word(), file.name.as_str())));
             used.extend(spec.task.mounts().filter_map(|mount| match mount {
                 Mount::Volume { source, .. } => Some(("volume", source.as_str())),

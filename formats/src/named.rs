@@ -1,7 +1,7 @@
 //! The names of the model's enum values, shared by Docker's JSON, Compose files and command-line options.
 
 use rswarm_control::model::{
-    Availability, EndpointMode, FailureAction, Filling, NodeStatus, OnNodeLoss, PortMode, Protocol,
+    Availability, EndpointMode, FailureAction, NodeStatus, OnNodeLoss, PlacementStrategy, PortMode, Protocol,
 };
 use rswarm_control::model::{RestartCondition, UpdateOrder, UpdateState};
 
@@ -30,7 +30,7 @@ named! {
     Availability { Active = "active", Pause = "pause", Drain = "drain" }
     EndpointMode { Vip = "vip", Dnsrr = "dnsrr" }
     FailureAction { Pause = "pause", Continue = "continue", Rollback = "rollback" }
-    Filling { Spread = "spread", BinPack = "binpack" }
+    PlacementStrategy { Spread = "spread", BinPack = "binpack" }
     NodeStatus { Unknown = "unknown", Ready = "ready", Suspect = "suspect", Down = "down", Left = "left" }
     OnNodeLoss { Replace = "replace", Fence = "fence", Wait = "wait" }
     PortMode { Ingress = "ingress", Host = "host" }

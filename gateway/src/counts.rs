@@ -126,8 +126,8 @@ mod tests {
         }
         counts.of("idle", 1);
         let all = counts.all();
-        let shown: Vec<_> = all.iter().map(|count| (count.version, count.classes)).collect();
-        assert_eq!(shown, [(0, [0, 0, 0, 1, 0]), (1, [0, 2, 0, 0, 1]), (2, [1, 0, 0, 0, 0])]);
+        let rendered: Vec<_> = all.iter().map(|count| (count.version, count.classes)).collect();
+        assert_eq!(rendered, [(0, [0, 0, 0, 1, 0]), (1, [0, 2, 0, 0, 1]), (2, [1, 0, 0, 0, 0])]);
         assert_eq!(all[1].latencies, [1, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
         assert_eq!(all[1].latency_us, 60_004_000);
     }

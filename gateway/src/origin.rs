@@ -192,8 +192,8 @@ mod tests {
     fn a_trusted_proxy_names_its_client() {
         let header_map = introduced("10.0.0.1", false, &SAID);
         let forwarded_for = "1.2.3.4, 5.6.7.8:90, 10.0.0.2, 10.0.0.1";
-        let said = "for=1.2.3.4 + for=10.0.0.1";
-        assert_eq!(all(&header_map, &NAMES), [forwarded_for, "5.6.7.8", "https", "b.test", "443", said]);
+        let output = "for=1.2.3.4 + for=10.0.0.1";
+        assert_eq!(all(&header_map, &NAMES), [forwarded_for, "5.6.7.8", "https", "b.test", "443", output]);
         let header_map = introduced("10.0.0.1", true, &[]);
         assert_eq!(all(&header_map, &NAMES), ["10.0.0.1", "10.0.0.1", "https", "a.test", "443", ""]);
         let header_map = introduced("10.0.0.1", true, &[(FOR, "unknown, 10.0.0.3")]);

@@ -15,7 +15,8 @@ pub struct Table {
     /// The user-supplied certificates, which take precedence while they are valid.
     pub own_certificates: Vec<Certificate>,
     /// The responses to ACME HTTP-01 challenges.
-    pub answers: Vec<HttpChallenge>,
+    #[serde(rename = "answers")]
+    pub challenge_responses: Vec<HttpChallenge>,
     /// The certificates for ACME TLS-ALPN-01 challenges.
     pub checks: Vec<Certificate>,
     /// The certificate for clients without SNI, such as the health checks of load balancers.

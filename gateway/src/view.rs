@@ -14,7 +14,7 @@ pub(crate) struct View {
     services: Vec<Service>,
     /// Yields the index of a service, and of the route within it.
     router: Router<(usize, usize)>,
-    answers: Vec<table::HttpChallenge>,
+    challenge_responses: Vec<table::HttpChallenge>,
     pub(crate) settings: GatewaySettings,
     /// Shared by all views.
     pub(crate) counts: Arc<Counts>,
@@ -80,14 +80,23 @@ impl View {
             routes.map(move |(number, route)| (route, (at, number)))
         });
         let router = Router::new(routes);
-        Self { services, router, answers: table.answers.clone(), settings: table.settings.clone(), counts }
+        Self {
+            services,
+            router,
+            challenge_responses: table.challenge_responses.clone(),
+            settings: table.settings.clone(),
+            counts,
+        }
     }
 
     /// The response to an ACME HTTP-01 challenge, if one is pending for this host and path.
     pub(crate) fn answer(&self, host: &str, path: &str) -> Option<&str> {
         let token = path.strip_prefix(CHALLENGE_PREFIX)?;
-        let answer = self.answers.iter().find(|answer| answer.host == host && answer.token == token)?;
-        Some(&answer.text)
+        let response = self
+            .challenge_responses
+            .iter()
+            .find(|response| response.host == host && response.token == token)?;
+        Some(&response.text)
     }
 
     /// The service and the route for a request.

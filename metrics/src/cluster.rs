@@ -61,7 +61,7 @@ impl Cluster {
     pub(super) fn add(&self, text: &mut Text, now_ms: u64) {
         self.add_services(text, now_ms);
         self.add_nodes(text);
-        let counts = &self.status.trouble_counts;
+        let counts = &self.status.problem_counts;
         let problems = Problem::ALL.iter().map(|kind| {
             let count = counts.get(kind.word()).copied().unwrap_or_default();
             (Labels::one("kind", kind.word()), f64::from(count))
@@ -117,7 +117,7 @@ impl Cluster {
         let updates = self.services().map(|(name, service, _)| {
             let state =
                 service.update_status.as_ref().map_or(UpdateState::Unspecified, |update| update.state());
-            (Labels::one("service", name).with("state", update_word(state)), 1.0)
+            (Labels::one("service", name).with("state", update_name(state)), 1.0)
         });
         text.add(Kind::Gauge, "rswarm_service_update", "The state of each service's last update.", updates);
         let count = self.services.services.len() as f64;
@@ -192,7 +192,7 @@ fn is_ready(task: &pb::Task) -> bool {
     !task.status.as_ref().is_some_and(|status| status.unready || unhealthy(status))
 }
 
-fn update_word(state: UpdateState) -> &'static str {
+fn update_name(state: UpdateState) -> &'static str {
     match state {
         UpdateState::Unspecified => "none",
         UpdateState::Updating | UpdateState::RollbackStarted => "updating",

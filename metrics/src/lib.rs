@@ -142,7 +142,7 @@ impl Facts {
 }
 
 async fn of_cluster(client: &mut Client) -> Option<Cluster> {
-    let asked = async {
+    let requested = async {
         let status = client.status_without_headroom().await?;
         let services = pb::ListServicesRequest { without_tasks: true, ..Default::default() };
         let services = client.control.list_services(services).await?.into_inner();
@@ -150,7 +150,7 @@ async fn of_cluster(client: &mut Client) -> Option<Cluster> {
         let tasks = client.tasks(tasks).await?.tasks;
         Ok::<_, rswarm_client::Error>(Cluster { status, services, tasks })
     };
-    match timeout(CLUSTER_WITHIN, asked).await {
+    match timeout(CLUSTER_WITHIN, requested).await {
         Ok(Ok(cluster)) => Some(cluster),
         Ok(Err(error)) => {
             tracing::debug!(%error, "the metrics lack those of the cluster");

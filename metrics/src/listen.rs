@@ -26,7 +26,7 @@ use tokio::time::{sleep, timeout};
 /// The maximum number of concurrent connections.
 const CONNECTIONS: usize = 32;
 /// The timeout for a request and its response. Each request uses its own connection.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause after a failure to listen or to accept a connection.
 const AGAIN: Duration = Duration::from_secs(1);
 
@@ -83,7 +83,7 @@ async fn serve(metrics: Arc<Metrics>, stream: TcpStream, client: IpAddr, port: u
         .timer(TokioTimer::new())
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);
-    match timeout(ANSWERED_WITHIN, served).await {
+    match timeout(RESPONSE_TIMEOUT, served).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "a connection for metrics broke"),
         Err(_) => tracing::debug!("a client did not read the metrics in time"),

@@ -20,14 +20,14 @@ impl<T> Default for Recent<T> {
 
 impl<T> Recent<T> {
     /// Returns the cached result or fetches a new one. Concurrent callers wait for the same fetch.
-    pub(super) async fn get(&self, ask: impl Future<Output = Result<T, Error>>) -> Result<Arc<T>, Error> {
+    pub(super) async fn get(&self, request: impl Future<Output = Result<T, Error>>) -> Result<Arc<T>, Error> {
         let mut last = self.0.lock().await;
         if let Some((at, response)) = &*last
             && at.elapsed() < TTL
         {
             return Ok(response.clone());
         }
-        let response = Arc::new(ask.await?);
+        let response = Arc::new(request.await?);
         *last = Some((Instant::now(), response.clone()));
         Ok(response)
     }

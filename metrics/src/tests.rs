@@ -137,7 +137,7 @@ fn cluster() -> Cluster {
     };
     let status = pb::StatusResponse {
         nodes: vec![node("n1", "one", pb::NodeStatus::Ready), node("n2", "two", pb::NodeStatus::Down)],
-        trouble_counts: [("no-place".to_owned(), 1)].into(),
+        problem_counts: [("no-place".to_owned(), 1)].into(),
         ..status()
     };
     let spec = pb::ServiceSpec { name: "web".into(), ..Default::default() };

@@ -227,10 +227,10 @@ mod tests {
         let mut text = Text::new(Format::Prometheus, Part::All);
         let labels = Labels::one("name", &"x".repeat(100));
         text.add(Kind::Gauge, "memory", "Memory.", (0..5000).map(|number| (&labels, f64::from(number))));
-        let pieces = text.finish();
-        assert!(pieces.len() > 2 && pieces.iter().all(|chunk| chunk.ends_with('\n')));
-        assert!(pieces.iter().all(|chunk| chunk.capacity() < 2 * CHUNK_CAPACITY), "none had to grow");
-        assert_eq!(pieces.concat().lines().count(), 5002);
+        let chunks = text.finish();
+        assert!(chunks.len() > 2 && chunks.iter().all(|chunk| chunk.ends_with('\n')));
+        assert!(chunks.iter().all(|chunk| chunk.capacity() < 2 * CHUNK_CAPACITY), "none had to grow");
+        assert_eq!(chunks.concat().lines().count(), 5002);
     }
 
     #[test]

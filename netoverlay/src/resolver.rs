@@ -217,8 +217,8 @@ impl DnsServer {
 }
 
 /// Resolves a query. If that panics, only this query gets no response.
-fn catch_panic(answer: impl FnOnce() -> Resolution) -> Resolution {
-    catch_unwind(AssertUnwindSafe(answer)).unwrap_or_else(|_| {
+fn catch_panic(response: impl FnOnce() -> Resolution) -> Resolution {
+    catch_unwind(AssertUnwindSafe(response)).unwrap_or_else(|_| {
         tracing::error!("a container's DNS server panicked on a query; continuing with the next one");
         Resolution::Ignore
     })
@@ -355,13 +355,13 @@ mod tests {
             client.send_to(&query, udp).await.unwrap();
         }
         // The server responds only after it has received all queries.
-        let mut asked = Vec::new();
+        let mut requested = Vec::new();
         let mut buffer = [0; 512];
-        while asked.len() < usize::from(QUESTIONS) {
+        while requested.len() < usize::from(QUESTIONS) {
             let (length, from) = timeout(IDLE_TIMEOUT, slow.recv_from(&mut buffer)).await.unwrap().unwrap();
-            asked.push((buffer[..length].to_vec(), from));
+            requested.push((buffer[..length].to_vec(), from));
         }
-        for (mut query, from) in asked {
+        for (mut query, from) in requested {
             query[2] |= 0x80;
             slow.send_to(&query, from).await.unwrap();
         }

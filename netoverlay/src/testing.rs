@@ -18,7 +18,7 @@ use rustls::{
 pub const SERVER_NAME: &str = "rswarm";
 
 /// A test CA that records the holder of each certificate.
-pub struct Authority {
+pub struct TestCa {
     issuer: CertifiedIssuer<'static, KeyPair>,
     known: Arc<Mutex<HashMap<Vec<u8>, String>>>,
 }
@@ -29,7 +29,7 @@ pub struct Keys {
     pub client: Arc<rustls::ClientConfig>,
 }
 
-impl Authority {
+impl TestCa {
     pub fn new() -> Self {
         let mut params = CertificateParams::new(vec![]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -3,12 +3,12 @@
 //! `RSWARM_PICTURES=DIRECTORY` saves a picture of each screen for the manual.
 
 mod pictures;
-mod room;
+mod sandbox;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use room::{Node, Room, Ui, cluster};
 use rswarm_bench::browser::{Browser, Key, missing};
+use sandbox::{Node, Sandbox, Ui, cluster};
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -53,8 +53,8 @@ struct Visitor {
 impl Visitor {
     /// Opens the page about a node's cluster.
     fn open(node: &Node<'_>) -> Self {
-        let (ui, profile) = (node.ui(), node.room.path("browser"));
-        let browser = node.room.netns.run(|| Browser::start(&profile)).expect("the namespace");
+        let (ui, profile) = (node.ui(), node.sandbox.path("browser"));
+        let browser = node.sandbox.netns.run(|| Browser::start(&profile)).expect("the namespace");
         let mut visitor = Self { browser: browser.expect("a browser"), ui };
         visitor.browser.open(&visitor.ui.address).expect("the page answers");
         visitor
@@ -112,8 +112,11 @@ impl Visitor {
 
     /// Waits until the screen with output counts its lines with these words.
     #[track_caller]
-    fn says(&mut self, words: &str) {
-        self.until(&format!("document.querySelector('form .soft')?.innerText.startsWith({})", json!(words)));
+    fn says(&mut self, message: &str) {
+        self.until(&format!(
+            "document.querySelector('form .soft')?.innerText.startsWith({})",
+            json!(message)
+        ));
     }
 
     /// Saves a picture, if pictures are wanted, once the page shows what is worth one.
@@ -131,18 +134,18 @@ impl Visitor {
 }
 
 /// A network for a cluster; `None` without root or Chromium, with the reason.
-fn open_room() -> Option<Room> {
+fn open_room() -> Option<Sandbox> {
     if let Some(why) = missing() {
         eprintln!("skipped: {why}");
         return None;
     }
-    Room::open()
+    Sandbox::open()
 }
 
 #[test]
 fn all_screens_are_used_by_tab_and_enter_alone_and_name_their_controls() {
-    let Some(room) = open_room() else { return };
-    let nodes = cluster(&room, 1, 1);
+    let Some(sandbox) = open_room() else { return };
+    let nodes = cluster(&sandbox, 1, 1);
     let node = &nodes[0];
     let create = |words: &[&str]| {
         let command = ["service", "create", "-d", "--name"];
@@ -192,8 +195,8 @@ fn all_screens_are_used_by_tab_and_enter_alone_and_name_their_controls() {
 
 #[test]
 fn output_of_a_task_is_shown_as_text() {
-    let Some(room) = open_room() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = open_room() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let node = &nodes[0];
     // The program repeats the wrong value when it refuses it.
     let create = ["service", "create", "-d", "--name", "odd", "--restart-condition", "none"];
@@ -209,8 +212,8 @@ fn output_of_a_task_is_shown_as_text() {
 
 #[test]
 fn a_search_finds_lines_that_the_page_does_not_keep() {
-    let Some(room) = open_room() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = open_room() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let mut page = Visitor::open(&nodes[0]);
     page.until("document.querySelector('main h1') !== null");
     page.browser.prepare(MANY_LINES).expect("it takes a script");

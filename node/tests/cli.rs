@@ -91,7 +91,7 @@ fn a_malformed_token_starts_no_daemon() {
 #[test]
 fn wrong_usage_ends_with_2() {
     let fake = Fake::start();
-    for words in [
+    for message in [
         &["service", "create"][..],
         &["service", "scale", "web"],
         &["serivce", "ls"],
@@ -101,7 +101,7 @@ fn wrong_usage_ends_with_2() {
         &["service", "ls", "--filter", "mode=sideways"],
         &["service", "rm", "--detach=perhaps", "web"],
     ] {
-        assert_eq!(rswarm(fake.socket(), words).status.code(), Some(2), "{words:?}");
+        assert_eq!(rswarm(fake.socket(), message).status.code(), Some(2), "{message:?}");
     }
 }
 
@@ -125,7 +125,7 @@ fn an_unknown_word_is_answered_with_the_way_that_works() {
 #[test]
 fn commands_and_flags_may_be_written_as_in_docker() {
     let fake = Fake::start();
-    let told = |words: &[&str]| answer(&fake, words);
+    let output = |words: &[&str]| answer(&fake, words);
     for (dockers, ours) in [
         (&["swarm", "join-token", "-q=true", "worker"][..], &["join-token", "-q", "worker"][..]),
         (&["history", "web:1"], &["image", "history", "web:1"]),
@@ -137,9 +137,9 @@ fn commands_and_flags_may_be_written_as_in_docker() {
             &["service", "create", "--detach", "--name", "web", "rswarm/demo"],
         ),
     ] {
-        let answer = told(dockers);
-        assert!(answer.ends_with("--- exit 0\n"), "{dockers:?}: {answer}");
-        assert_eq!(answer, told(ours), "{dockers:?}");
+        let response = told(dockers);
+        assert!(response.ends_with("--- exit 0\n"), "{dockers:?}: {response}");
+        assert_eq!(response, told(ours), "{dockers:?}");
     }
     let waited = told(&["service", "create", "--detach=false", "--name", "web", "rswarm/demo"]);
     assert!(waited.contains("web: converged"), "{waited}");
@@ -170,9 +170,9 @@ fn a_service_is_created_and_waited_for() {
     let fake = Fake::start();
     let output =
         rswarm(fake.socket(), &["service", "create", "--name", "web", "--replicas", "2", "rswarm/demo"]);
-    let told = told(&output, fake.socket());
+    let report = told(&output, fake.socket());
     // The duration is the only part that differs from run to run.
-    let told = told.rsplit_once(" (").map_or(told.as_str(), |(before, _)| before);
+    let report = report.rsplit_once(" (").map_or(report.as_str(), |(before, _)| before);
     expect![[r#"
         000000000000c
         --- stderr
@@ -182,15 +182,15 @@ fn a_service_is_created_and_waited_for() {
         web: 2 of 2 tasks running; verifying that they are stable
           web.2  running on n2
         web: converged, 2 of 2 tasks running"#]]
-    .assert_eq(told);
+    .assert_eq(report);
     assert_eq!(output.status.code(), Some(0));
 }
 
 #[test]
 fn self_is_the_node_the_command_runs_on_also_for_changes() {
     let fake = Fake::start();
-    for words in [&["node", "update", "--availability", "drain", "self"][..], &["node", "demote", "self"]] {
-        assert_eq!(rswarm(fake.socket(), words).status.code(), Some(0), "{words:?}");
+    for message in [&["node", "update", "--availability", "drain", "self"][..], &["node", "demote", "self"]] {
+        assert_eq!(rswarm(fake.socket(), message).status.code(), Some(0), "{message:?}");
     }
 }
 
@@ -257,7 +257,7 @@ fn a_refusal_names_the_object_and_the_cure() {
 #[test]
 fn a_daemon_of_an_earlier_version_gets_no_options_that_it_would_leave_out() {
     let fake = Fake::start();
-    let told = |command: &str| {
+    let report = |command: &str| {
         let output = rswarm(fake.socket(), &command.split(' ').collect::<Vec<_>>());
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
@@ -271,9 +271,9 @@ fn a_daemon_of_an_earlier_version_gets_no_options_that_it_would_leave_out() {
     }
     fake.be_earlier();
     for command in commands {
-        let (code, words) = told(command);
+        let (code, message) = told(command);
         assert_eq!(code, Some(1), "{command}");
-        assert!(words.contains("upgrade all managers, and restart their daemons"), "{words}");
+        assert!(message.contains("upgrade all managers, and restart their daemons"), "{message}");
     }
     assert_eq!(told("service create --detach --name web rswarm/demo").0, Some(0));
 }
@@ -293,9 +293,9 @@ fn an_update_carries_the_version_it_was_made_from() {
 #[test]
 fn only_the_named_settings_of_the_cluster_are_changed() {
     let fake = Fake::start();
-    let told = answer(&fake, &["update", "--placement", "binpack", "--task-history-limit", "3"]);
-    assert!(told.starts_with("Cluster updated.\n"), "{told}");
-    let (placement, task_history_limit) = (Some(pb::Filling::BinPack.into()), Some(3));
+    let output = answer(&fake, &["update", "--placement", "binpack", "--task-history-limit", "3"]);
+    assert!(output.starts_with("Cluster updated.\n"), "{output}");
+    let (placement, task_history_limit) = (Some(pb::PlacementStrategy::BinPack.into()), Some(3));
     let wanted = pb::UpdateClusterRequest { placement, task_history_limit, ..Default::default() };
     assert_eq!(fake.settings(), Some(wanted));
     assert!(answer(&fake, &["update"]).contains("nothing to change"));
@@ -337,10 +337,10 @@ fn of_several_objects_those_that_exist_are_removed() {
     let fake = Fake::start();
     for (kind, done) in [("node", "one\ntwo\n"), ("volume", "one\ntwo\n"), ("image", "")] {
         let output = rswarm(fake.socket(), &[kind, "rm", "one", "gone", "two"]);
-        let told = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(String::from_utf8_lossy(&output.stdout), done, "{told}");
-        assert_eq!(output.status.code(), Some(1), "{told}");
-        assert_eq!(told.lines().next(), Some("Error: cannot remove `gone`: there is none"));
+        let report = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!(String::from_utf8_lossy(&output.stdout), done, "{report}");
+        assert_eq!(output.status.code(), Some(1), "{report}");
+        assert_eq!(report.lines().next(), Some("Error: cannot remove `gone`: there is none"));
     }
 }
 
@@ -402,9 +402,9 @@ fn init_prints_the_command_for_other_machines() {
 fn a_rotation_shows_its_progress_and_prints_the_next_root() {
     let fake = Fake::start();
     let output = rswarm(fake.socket(), &["ca", "--rotate"]);
-    let told = String::from_utf8_lossy(&output.stderr);
+    let report = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && output.stdout == b"d2\n", "{output:?}");
-    assert!(told.contains("trusted by: 3 of 5 nodes") && told.contains("no longer trusted"), "{told}");
+    assert!(report.contains("trusted by: 3 of 5 nodes") && report.contains("no longer trusted"), "{report}");
     prints(&fake, &["ca", "--rotate", "--detach"], "d2\n");
 }
 

@@ -10,11 +10,11 @@ mod image;
 mod recording;
 #[path = "docker_recordings/replay.rs"]
 mod replay;
-mod room;
+mod sandbox;
 
 use recording::Recording;
 use replay::Replay;
-use room::{Node, Room, cluster};
+use sandbox::{Node, Sandbox, cluster};
 use serde_json::Value as Json;
 use std::fs;
 use std::io::Write as _;
@@ -71,7 +71,7 @@ fn recordings() -> Option<Vec<Recording>> {
 
 /// Gives a node the images that the recorded commands run.
 fn load_images(node: &Node<'_>) {
-    let path = node.room.path("box.tar");
+    let path = node.sandbox.path("box.tar");
     for version in ["1", "2"] {
         fs::write(&path, image::archive(&format!("127.0.0.1:5000/box:{version}"))).expect("a file");
         node.rswarm(&["image", "load", "-i", path.to_str().expect("a readable path")]).done();
@@ -81,8 +81,8 @@ fn load_images(node: &Node<'_>) {
 #[test]
 fn recorded_requests_get_the_answers_of_docker() {
     let Some(recordings) = recordings() else { return };
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     load_images(&nodes[0]);
     let mut replay = Replay::new(&nodes[0], &recordings);
     let mut found = Vec::new();
@@ -104,10 +104,10 @@ fn the_docker_command_does_what_was_recorded() {
         eprintln!("skipped: the docker command is not installed");
         return;
     }
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     load_images(&nodes[0]);
-    write_stack(&room, &recordings);
+    write_stack(&sandbox, &recordings);
     let mut replay = Replay::new(&nodes[0], &recordings);
     let hostname = replay.ask("GET", "/info", &Json::Null).1["Name"].as_str().expect("a name").to_owned();
     let mut found = Vec::new();
@@ -120,7 +120,9 @@ fn the_docker_command_does_what_was_recorded() {
             }
         }
         let own = |word: &String| if word == "vm" { Some(hostname.clone()) } else { replay.ids.word(word) };
-        let Some(words) = recording.words.iter().map(own).collect::<Option<Vec<String>>>() else { continue };
+        let Some(words) = recording.message.iter().map(own).collect::<Option<Vec<String>>>() else {
+            continue;
+        };
         let (code, output) = docker(&replay, &words, &recording.input);
         let may_differ = OTHER_OUTPUT.iter().any(|(title, _)| *title == recording.title);
         let [recorded, own] = [&recording.output, &output].map(|text| plain(text, &hostname));
@@ -138,9 +140,9 @@ fn docker(replay: &Replay<'_, '_>, words: &[String], input: &str) -> (Option<i64
         .args(["300", "docker", "--host"])
         .arg(format!("unix://{}", replay.socket().display()))
         .args(words);
-    command.current_dir(replay.node.room.directory.path());
+    command.current_dir(replay.node.sandbox.directory.path());
     // The settings of the user who runs the test have no influence.
-    command.env("DOCKER_CONFIG", replay.node.room.path("docker"));
+    command.env("DOCKER_CONFIG", replay.node.sandbox.path("docker"));
     command.env_remove("DOCKER_CONTEXT").env_remove("DOCKER_HOST");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit());
     let mut child = command.spawn().expect("it runs");
@@ -151,18 +153,19 @@ fn docker(replay: &Replay<'_, '_>, words: &[String], input: &str) -> (Option<i64
 }
 
 /// Writes the recorded stack file, with files of its own.
-fn write_stack(room: &Room, recordings: &[Recording]) {
-    let shown = recordings.iter().find(|recording| recording.title == "stack-config").expect("a stack");
+fn write_stack(sandbox: &Sandbox, recordings: &[Recording]) {
+    let rendered = recordings.iter().find(|recording| recording.title == "stack-config").expect("a stack");
     let mut text = String::new();
-    for line in shown.output.lines().filter(|line| !line.contains("env_file:") && !line.contains("- web.env"))
+    for line in
+        rendered.output.lines().filter(|line| !line.contains("env_file:") && !line.contains("- web.env"))
     {
         let line =
             line.split_once("file: ").map_or(line.to_owned(), |(indent, _)| format!("{indent}file: ./file"));
         text.push_str(&line);
         text.push('\n');
     }
-    fs::write(room.path("full-stack.yml"), text).expect("a file");
-    fs::write(room.path("file"), "listen 80\n").expect("a file");
+    fs::write(sandbox.path("full-stack.yml"), text).expect("a file");
+    fs::write(sandbox.path("file"), "listen 80\n").expect("a file");
 }
 
 /// The lines of an output without ids, times and widths of columns.

@@ -29,8 +29,9 @@ fn drilled(names: &[&str]) -> Result<Option<Vec<Value>>> {
         .args(names)
         .env("RSWARM_LAB_DIR", &base)
         .output()?;
-    let told = format!("{}\n{}", String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
-    ensure!(ran.status.success(), "a promise was not kept, or could not be tried:\n{told}");
+    let output =
+        format!("{}\n{}", String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
+    ensure!(ran.status.success(), "a promise was not kept, or could not be tried:\n{output}");
     let page = fs::read_to_string(html)?;
     ensure!(
         page.contains("<svg") && names.iter().all(|name| page.contains(name)),
@@ -74,12 +75,12 @@ fn leaders_that_are_killed_take_nothing_acknowledged_with_them() -> Result<()> {
         .args(["bench", "leader-kill", "--trials", "2", "--name", "kills", "--json"])
         .env("RSWARM_LAB_DIR", &base)
         .output()?;
-    let (printed, told) = (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
-    ensure!(ran.status.success(), "it could not be tried:\n{told}");
+    let (printed, output) = (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
+    ensure!(ran.status.success(), "it could not be tried:\n{output}");
     let figures: Vec<Value> = printed.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
     let value = |goal: &str| figures.iter().find(|figure| figure["goal"] == goal)?["value"].as_f64();
-    ensure!(value("raft.leader_loss.lost") == Some(0.0), "{told}");
-    ensure!(value("raft.leader_loss.not_linearizable") == Some(0.0), "{told}");
-    ensure!(value("raft.leader_loss.acknowledged").is_some_and(|count| count >= 200.0), "{told}");
+    ensure!(value("raft.leader_loss.lost") == Some(0.0), "{output}");
+    ensure!(value("raft.leader_loss.not_linearizable") == Some(0.0), "{output}");
+    ensure!(value("raft.leader_loss.acknowledged").is_some_and(|count| count >= 200.0), "{output}");
     Ok(())
 }

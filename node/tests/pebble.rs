@@ -1,9 +1,9 @@
 //! Certificates from Pebble, the ACME test server of Let's Encrypt. Needs root, `pebble` and `pebble-challtestsrv`.
 
-mod room;
+mod sandbox;
 mod tls;
 
-use room::{Node, Room};
+use sandbox::{Node, Sandbox};
 use serde_json::json;
 use std::process::{Child, Command, Stdio};
 
@@ -24,7 +24,7 @@ impl Drop for Process {
 struct Lab {
     dns: Option<Process>,
     api_pem: String,
-    room: Room,
+    sandbox: Sandbox,
 }
 
 /// A running CA.
@@ -36,17 +36,17 @@ struct Pebble {
 
 impl Lab {
     fn new() -> Self {
-        let room = Room::open().expect("this test needs root");
+        let sandbox = Sandbox::open().expect("this test needs root");
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
-        std::fs::write(room.path("api.pem"), made.cert.pem()).expect("a file");
-        std::fs::write(room.path("api.key"), made.signing_key.serialize_pem()).expect("a file");
-        let mut lab = Self { dns: None, api_pem: made.cert.pem(), room };
+        std::fs::write(sandbox.path("api.pem"), made.cert.pem()).expect("a file");
+        std::fs::write(sandbox.path("api.key"), made.signing_key.serialize_pem()).expect("a file");
+        let mut lab = Self { dns: None, api_pem: made.cert.pem(), sandbox };
         lab.resolve_to("127.0.0.1");
         lab
     }
 
     fn spawn(&self, command: &mut Command) -> Process {
-        let spawned = self.room.netns.run(|| command.stdout(Stdio::null()).stderr(Stdio::null()).spawn());
+        let spawned = self.sandbox.netns.run(|| command.stdout(Stdio::null()).stderr(Stdio::null()).spawn());
         Process(spawned.expect("the namespace is there").expect("Pebble is installed"))
     }
 
@@ -64,14 +64,14 @@ impl Lab {
         let config = json!({ "pebble": {
             "listenAddress": format!("127.0.0.1:{port}"),
             "managementListenAddress": format!("127.0.0.1:{}", port + 1),
-            "certificate": self.room.path("api.pem"),
-            "privateKey": self.room.path("api.key"),
+            "certificate": self.sandbox.path("api.pem"),
+            "privateKey": self.sandbox.path("api.key"),
             "httpPort": 80,
             "tlsPort": 443,
             "externalAccountBindingRequired": requires_binding,
             "externalAccountMACKeys": { "kid": EAB_KEY },
         }});
-        let file = self.room.path(&format!("pebble-{port}.json"));
+        let file = self.sandbox.path(&format!("pebble-{port}.json"));
         std::fs::write(&file, config.to_string()).expect("a file");
         let mut command = Command::new("pebble");
         command
@@ -83,10 +83,10 @@ impl Lab {
             delay.max(1).to_string(),
         );
         let process = self.spawn(&mut command);
-        let deadline = std::time::Instant::now() + room::TIMEOUT;
+        let deadline = std::time::Instant::now() + sandbox::TIMEOUT;
         loop {
             if let Some(response) =
-                tls::request(&self.room, &self.api_pem, ("localhost", port + 1), "/roots/0")
+                tls::request(&self.sandbox, &self.api_pem, ("localhost", port + 1), "/roots/0")
             {
                 return Pebble { _process: process, port, root: response.rest };
             }
@@ -99,8 +99,9 @@ impl Lab {
     fn cluster(&self, managers: u8) -> Vec<Node<'_>> {
         let mut nodes: Vec<Node<'_>> = Vec::new();
         for number in 1..=managers {
-            let (mut node, address) = (self.room.machine(&format!("n{number}")), format!("127.0.0.{number}"));
-            node.start_with(|command| command.env("SSL_CERT_FILE", self.room.path("api.pem")));
+            let (mut node, address) =
+                (self.sandbox.machine(&format!("n{number}")), format!("127.0.0.{number}"));
+            node.start_with(|command| command.env("SSL_CERT_FILE", self.sandbox.path("api.pem")));
             match nodes.first() {
                 None => node.init(&address).done(),
                 Some(first) => node.join(&first.token("manager"), "127.0.0.1", &address).done(),
@@ -115,7 +116,7 @@ impl Lab {
 
     /// The certificate of a host, if it is from this CA.
     fn served(&self, ca: &Pebble, host: &str) -> Option<Vec<u8>> {
-        tls::get(&self.room, &ca.root, host)
+        tls::get(&self.sandbox, &ca.root, host)
             .filter(|it| it.status.starts_with("HTTP/1.1 "))
             .map(|it| it.certificate)
     }
@@ -157,7 +158,7 @@ fn another_ca_reissues_certificates_and_the_former_ones_are_served_until_then() 
         node.rswarm(&["status"]).out.contains("--acme-eab-kid")
     });
     assert!(lab.served(&staging, "a.test").is_some());
-    let key = lab.room.path("eab");
+    let key = lab.sandbox.path("eab");
     std::fs::write(&key, format!("{EAB_KEY}\n")).expect("a file");
     node.rswarm(&["secret", "create", "eab", key.to_str().expect("a readable path")]).done();
     enable(&node, &production, &["--acme-eab-kid", "kid", "--acme-eab-secret", "eab"]);
@@ -195,9 +196,9 @@ fn a_failed_order_is_explained_and_retried_on_request() {
     node.until("the failure is listed", |node| {
         node.rswarm(&["http", "ls"]).out.contains("validation failed")
     });
-    node.rswarm(&["http", "renew"]).refused(1, &["a.test: validation failed"]);
+    node.rswarm(&["http", "renew"]).rejected(1, &["a.test: validation failed"]);
     let mut stream = lab
-        .room
+        .sandbox
         .netns
         .run(|| std::net::TcpStream::connect("127.0.0.1:8055"))
         .expect("a namespace")

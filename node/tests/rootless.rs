@@ -81,9 +81,9 @@ impl User {
 
     fn ok(&self, words: &[&str]) -> Result<String> {
         let output = self.run(words)?;
-        let (said, cried) = (text(&output.stdout), text(&output.stderr));
-        ensure!(output.status.success(), "{words:?} ended with {}: {said}\n{cried}", output.status);
-        Ok(said)
+        let (message, cried) = (text(&output.stdout), text(&output.stderr));
+        ensure!(output.status.success(), "{words:?} ended with {}: {message}\n{cried}", output.status);
+        Ok(message)
     }
 
     /// The processes that have this user's directory on their command line.
@@ -139,9 +139,9 @@ fn get(url: &str) -> Result<String> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(Duration::from_secs(5)))?;
     write!(stream, "GET / HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response)
 }
 
 fn eventually(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
@@ -160,17 +160,17 @@ fn an_ordinary_user_has_a_lab_that_answers_on_this_machine() -> Result<()> {
         return Ok(());
     }
     let user = User::new()?;
-    let told = user.ok(&["lab", "up", "--demo", "--nodes", "2", "--managers", "1", "--name", "mine"])?;
-    ensure!(told.contains("Limitations of a rootless lab:"), "{told}");
-    let url = told.split_whitespace().find(|word| word.starts_with("http://127.0.0.1:"));
-    let url = url.with_context(|| format!("no address was named: {told}"))?;
-    let answer = get(url)?;
-    ensure!(answer.starts_with("HTTP/1.1 200") && answer.contains("service: web"), "{answer}");
+    let output = user.ok(&["lab", "up", "--demo", "--nodes", "2", "--managers", "1", "--name", "mine"])?;
+    ensure!(output.contains("Limitations of a rootless lab:"), "{output}");
+    let url = output.split_whitespace().find(|word| word.starts_with("http://127.0.0.1:"));
+    let url = url.with_context(|| format!("no address was named: {output}"))?;
+    let response = get(url)?;
+    ensure!(response.starts_with("HTTP/1.1 200") && response.contains("service: web"), "{response}");
 
     let other_shell = |words: &[&str]| user.ok(&[&["lab"], words].concat());
     ensure!(other_shell(&["ls"])?.contains("whole"), "it is listed");
-    let told = other_shell(&["exec", "--name", "mine", "n2", "--", "rswarm", "status"])?;
-    ensure!(told.contains("This node   n2"), "{told}");
+    let output = other_shell(&["exec", "--name", "mine", "n2", "--", "rswarm", "status"])?;
+    ensure!(output.contains("This node   n2"), "{output}");
 
     other_shell(&["pause", "--name", "mine", "n2"])?;
     let status = || other_shell(&["status", "--name", "mine"]);

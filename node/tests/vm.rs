@@ -67,10 +67,10 @@ fn main() -> ExitCode {
     }
     let list = args.iter().any(|arg| arg == "--list");
     let filters: Vec<&String> = args.iter().filter(|arg| !arg.starts_with('-')).collect();
-    let asked =
+    let requested =
         |name: &str| filters.is_empty() || filters.iter().any(|filter| name.contains(filter.as_str()));
     let mut code = ExitCode::SUCCESS;
-    for (name, claim) in CLAIMS.into_iter().filter(|(name, _)| asked(name)) {
+    for (name, claim) in CLAIMS.into_iter().filter(|(name, _)| requested(name)) {
         if list {
             println!("{name}: test");
             continue;
@@ -80,7 +80,7 @@ fn main() -> ExitCode {
             continue;
         }
         let missing = match WITHOUT_NETWORKS.contains(&name) {
-            true => Kernel::without_networks().err().map(words),
+            true => Kernel::without_networks().err().map(message),
             false => vm::missing(),
         };
         if let Some(why) = missing {
@@ -100,7 +100,7 @@ fn main() -> ExitCode {
 
 /// A virtual machine with rswarm.
 fn machine(command: &[&str]) -> Result<Machine, String> {
-    let kernel = Kernel::without_networks().map_err(words)?;
+    let kernel = Kernel::without_networks().map_err(message)?;
     println!("a machine with Linux {}:", kernel.release);
     Ok(Machine {
         kernel,
@@ -119,7 +119,7 @@ fn machine(command: &[&str]) -> Result<Machine, String> {
 fn tell(command: &str) -> Result<(), String> {
     let mut machine = machine(&["/bin/story", command])?;
     machine.programs.push((this()?, "story".into()));
-    let ran = machine.run(TIMEOUT, |line| println!("  {line}")).map_err(words)?;
+    let ran = machine.run(TIMEOUT, |line| println!("  {line}")).map_err(message)?;
     if ran.code == 0 { Ok(()) } else { Err(format!("the story ended with {}", ran.code)) }
 }
 
@@ -127,14 +127,14 @@ fn this() -> Result<PathBuf, String> {
     std::env::current_exe().map_err(|error| error.to_string())
 }
 
-fn words(error: anyhow::Error) -> String {
+fn message(error: anyhow::Error) -> String {
     format!("{error:#}")
 }
 
 /// `lab up --demo` succeeds only if the service has answered.
 fn demo() -> Result<(), String> {
     let machine = machine(&["/bin/rswarm", "lab", "up", "--nodes", "1", "--demo"])?;
-    let ran = machine.run(TIMEOUT, |line| println!("  {line}")).map_err(words)?;
+    let ran = machine.run(TIMEOUT, |line| println!("  {line}")).map_err(message)?;
     if ran.code == 0 && ran.console.contains("serving at http://") {
         return Ok(());
     }

@@ -23,7 +23,7 @@ pub const MASKED: &str = "rswarm-masked";
 const INDEX: &str = "rswarm-stale-index";
 /// Response header: for how many milliseconds the state has not been confirmed as current. Absent if
 /// it never was.
-const UNHEARD_MS: &str = "rswarm-stale-unheard-ms";
+const STALENESS_MS: &str = "rswarm-stale-unheard-ms";
 
 /// Calls that only read the state. Any manager serves them.
 const READS: [&str; 9] = [
@@ -58,22 +58,22 @@ pub struct Age {
     pub index: u64,
     /// How long the state has not been confirmed as the newest: by the leader on a follower, or by a majority
     /// on the leader. `None` if it never was since the daemon started.
-    pub unheard: Option<Duration>,
+    pub staleness: Option<Duration>,
 }
 
 impl Age {
     /// Parses the age from a response's headers, if present.
     pub fn told(headers: &http::HeaderMap) -> Option<Self> {
         let number = |name: &str| headers.get(name)?.to_str().ok()?.parse().ok();
-        Some(Self { index: number(INDEX)?, unheard: number(UNHEARD_MS).map(Duration::from_millis) })
+        Some(Self { index: number(INDEX)?, staleness: number(STALENESS_MS).map(Duration::from_millis) })
     }
 
     /// Adds the age to a response's headers.
     pub fn tell(self, metadata: &mut MetadataMap) {
         metadata.insert(INDEX, self.index.into());
-        if let Some(unheard) = self.unheard {
-            let millis = u64::try_from(unheard.as_millis()).unwrap_or(u64::MAX);
-            metadata.insert(UNHEARD_MS, millis.into());
+        if let Some(staleness) = self.staleness {
+            let millis = u64::try_from(staleness.as_millis()).unwrap_or(u64::MAX);
+            metadata.insert(STALENESS_MS, millis.into());
         }
     }
 }

@@ -10,7 +10,9 @@ use prost::Message;
 use rswarm_control::admission::DeclaredSet;
 use rswarm_control::assignment::{Assignment, Difference};
 use rswarm_control::endpoints::{Directory, PartDelta, Table};
-use rswarm_control::model::{EndpointSpec, HealthSpec, Network, Node, Profile, Service, ServiceSpec, Task};
+use rswarm_control::model::{
+    EndpointSpec, HealthSpec, Network, Node, RuntimeOptions, Service, ServiceSpec, Task,
+};
 use rswarm_control::model::{TaskSpec, UpdateConfig};
 use rswarm_control::{Proposal, Report, Snapshot, State};
 use rswarm_proto::convert::{self, Tasks};
@@ -118,22 +120,22 @@ proptest! {
     }
 
     #[test]
-    fn news_of_tables_come_back(piece in PartDelta::sample()) {
-        let back = convert::piece(convert::part(&piece));
-        prop_assert_eq!(back.expect("what the model holds is valid"), piece);
+    fn news_of_tables_come_back(chunk in PartDelta::sample()) {
+        let back = convert::chunk(convert::part(&chunk));
+        prop_assert_eq!(back.expect("what the model holds is valid"), chunk);
     }
 
     #[test]
     fn a_bit_flipped_in_news_does_no_harm(
-        piece in PartDelta::sample(),
+        chunk in PartDelta::sample(),
         place: prop::sample::Index,
         bit in 0u8..8,
     ) {
-        let mut bytes = convert::part(&piece).to_vec();
+        let mut bytes = convert::part(&chunk).to_vec();
         let place = place.index(bytes.len());
         bytes[place] ^= 1 << bit;
-        if let Ok(piece) = convert::piece(bytes.into()) {
-            let _ = Directory::default().follow(piece);
+        if let Ok(chunk) = convert::chunk(bytes.into()) {
+            let _ = Directory::default().follow(chunk);
         }
     }
 
@@ -303,8 +305,8 @@ fn an_error_names_the_path_to_the_wrong_field() {
     assert_eq!(
         case(|wire| {
             let dns_servers = vec!["192.0.2.1".into(), "dns".into()];
-            let profile = pb::Profile { dns_servers, ..Default::default() };
-            task(wire).containers[0].profile = Some(profile);
+            let profile = pb::RuntimeOptions { dns_servers, ..Default::default() };
+            task(wire).containers[0].options = Some(profile);
         }),
         "task.containers[0].profile.dns_servers[1]: invalid IP address syntax"
     );
@@ -330,5 +332,5 @@ fn parts_that_a_message_leaves_out_have_their_defaults() {
     let container = spec.task.containers[0].clone();
     let task = TaskSpec { containers: vec![container.clone()], ..TaskSpec::default() };
     assert_eq!(*spec.task, task);
-    assert_eq!((container.health, container.profile), (HealthSpec::default(), Profile::default()));
+    assert_eq!((container.health, container.options), (HealthSpec::default(), RuntimeOptions::default()));
 }

@@ -21,7 +21,7 @@ pub struct Config {
     pub cluster: ClusterTag,
     /// The latest known cluster epoch. A log of an earlier one is rejected; a log of a later one
     /// is accepted. Default [`ClusterEpoch::FIRST`].
-    pub incarnation: ClusterEpoch,
+    pub epoch: ClusterEpoch,
     /// Interval of a leader's heartbeats. Default 100 ms.
     pub heartbeat: Duration,
     /// Minimum time that a follower waits after its leader's lease has ended before it stands for election.
@@ -69,7 +69,7 @@ impl Config {
             dir: dir.into(),
             id,
             cluster,
-            incarnation: ClusterEpoch::FIRST,
+            epoch: ClusterEpoch::FIRST,
             heartbeat: Duration::from_millis(100),
             election_min: Duration::from_millis(200),
             election_max: Duration::from_millis(400),

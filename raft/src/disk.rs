@@ -121,13 +121,13 @@ mod tests {
     use super::*;
 
     /// Parses "full", "stuck 1500" (the current sync) and "5" (the median), in milliseconds.
-    fn disk(words: &str) -> Disk {
+    fn disk(message: &str) -> Disk {
         let millis = |text: &str| Duration::from_millis(text.parse().unwrap());
-        match words.split_once(' ') {
+        match message.split_once(' ') {
             Some(("stuck", time)) => Disk { waiting: millis(time), ..Disk::default() },
-            Some(_) => panic!("{words}"),
-            None if words == "full" => Disk { full: true, ..Disk::default() },
-            None => Disk { median: millis(words), ..Disk::default() },
+            Some(_) => panic!("{message}"),
+            None if message == "full" => Disk { full: true, ..Disk::default() },
+            None => Disk { median: millis(message), ..Disk::default() },
         }
     }
 
@@ -153,7 +153,7 @@ mod tests {
             ("full",       &[],                           60,   None),
         ];
         for (mine, others, led, expected) in cases {
-            let others = (2..).map(RaftId).zip(others.iter().map(|words| disk(words))).collect();
+            let others = (2..).map(RaftId).zip(others.iter().map(|message| disk(message))).collect();
             let chosen = successor(disk(mine), &others, Duration::from_secs(led));
             assert_eq!(chosen, expected.map(RaftId), "{mine} among {others:?} after {led} s");
         }

@@ -20,7 +20,7 @@ use crate::{ClusterEpoch, Config, Member, OpenError};
 /// from now on. `tail` is random. Blocks.
 ///
 /// The change is one synced record, so a crash leaves either the old epoch or the new one.
-/// [`Config::incarnation`] need not be raised before the log is opened again.
+/// [`Config::epoch`] need not be raised before the log is opened again.
 ///
 /// # Errors
 /// See [`OpenError`]; [`OpenError::Empty`] if this manager never had the cluster's state.
@@ -46,12 +46,12 @@ pub fn force_new_cluster(config: &Config, me: &Member, tail: u32) -> Result<Clus
 
     let reached = |point| reach(point).map_err(|error| OpenError::io(&config.dir, error));
     reached("force.begin")?;
-    let incarnation = recovered.incarnation.next(tail);
+    let epoch = recovered.epoch.next(tail);
     let (done, completion) = oneshot::channel();
-    wal.push(Op::Force { incarnation, vote, entry, done: Done::Notify(done) });
+    wal.push(Op::Force { epoch, vote, entry, done: Done::Notify(done) });
     wal.close();
     match completion.blocking_recv() {
-        Ok(Ok(())) => reached("force.written").map(|()| incarnation),
+        Ok(Ok(())) => reached("force.written").map(|()| epoch),
         Ok(Err(source)) => Err(OpenError::Io { path: config.dir.clone(), source }),
         Err(_) => Err(start("the WAL writer stopped unexpectedly".into())),
     }

@@ -17,7 +17,7 @@ use crate::{Config, Frozen, Member, OpenError};
 const TERM: u64 = 1;
 
 /// Creates a log in [`Config::dir`], where none may exist. Its first `index` entries are already compacted
-/// into `state`, and `me` is the only member. Its cluster epoch is [`Config::incarnation`]. Blocks.
+/// into `state`, and `me` is the only member. Its cluster epoch is [`Config::epoch`]. Blocks.
 ///
 /// After a crash, parts of it may remain, which must be removed with [`crate::wipe`]. So the caller should
 /// record only afterwards that the log can be opened.

@@ -21,7 +21,7 @@ pub fn frame(bytes: &[u8]) {
     let Ok(envelope) = Envelope::decode(frame.clone()) else { return };
     let identity = ClusterIdentity {
         cluster: ClusterTag(envelope.cluster),
-        incarnation: ClusterEpoch(envelope.incarnation.max(ClusterEpoch::FIRST.0)),
+        epoch: ClusterEpoch(envelope.epoch.max(ClusterEpoch::FIRST.0)),
     };
     let me = RaftId(envelope.to);
     let Ok((from, body)) = wire::open(identity, me, frame) else { return };

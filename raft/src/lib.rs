@@ -47,7 +47,7 @@ pub use force::force_new_cluster;
 pub use from_backup::begin_with;
 pub use log::Log;
 pub use membership::MemberRole;
-pub use network::{Answers, Exchange, Frames, Transport, Unreachable};
+pub use network::{Exchange, Frames, ResponseStream, Transport, Unreachable};
 pub use status::{Role, Status};
 pub use storage::{exists, wipe};
 pub use wire::{COMMAND_BYTES_MAX, FRAME_BYTES_MAX};

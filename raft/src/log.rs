@@ -89,7 +89,7 @@ impl Log {
         transport: Arc<dyn Transport>,
     ) -> Result<Self, OpenError> {
         let settings = Arc::new(config.to_openraft()?);
-        let (store, snapshots, incarnation) = {
+        let (store, snapshots, epoch) = {
             let config = config.clone();
             off_thread(move || open_storage(&config))
                 .await
@@ -97,7 +97,7 @@ impl Log {
         };
         let context = Arc::new(PeerContext {
             me: config.id,
-            identity: ClusterIdentity { cluster: config.cluster, incarnation },
+            identity: ClusterIdentity { cluster: config.cluster, epoch },
             #[cfg(feature = "sim")]
             flaws: config.sim.flaws,
             transport,
@@ -135,8 +135,7 @@ impl Log {
         }
 
         let heartbeat = config.heartbeat;
-        let first =
-            Status { id: config.id, role: Role::Learner, incarnation, heartbeat, ..Status::default() };
+        let first = Status { id: config.id, role: Role::Learner, epoch, heartbeat, ..Status::default() };
         let (publisher, status) = watch::channel(first);
         let publisher = Arc::new(publisher);
         let (metrics, server_metrics) = (raft.metrics(), raft.server_metrics());
@@ -324,7 +323,7 @@ impl Log {
 
 pub(crate) fn open_wal(dir: &Dir, config: &Config) -> Result<(Wal, Recovered), OpenError> {
     let media = config.media(dir.gauge.clone());
-    Wal::open(&dir.path, dir.identity, dir.key.clone(), config.segment_bytes, config.incarnation, &media)
+    Wal::open(&dir.path, dir.identity, dir.key.clone(), config.segment_bytes, config.epoch, &media)
 }
 
 fn open_storage(config: &Config) -> Result<(LogStore, Snapshots, ClusterEpoch), OpenError> {
@@ -332,13 +331,13 @@ fn open_storage(config: &Config) -> Result<(LogStore, Snapshots, ClusterEpoch), 
     let dir = Arc::new(Dir::open(&config.dir, identity)?);
     let snapshots = Snapshots::open(dir.clone())?;
     let (wal, recovered) = open_wal(&dir, config)?;
-    let incarnation = recovered.incarnation;
-    if incarnation.precedes(config.incarnation) {
-        let known = config.incarnation;
-        return Err(OpenError::Outdated { dir: config.dir.clone(), found: incarnation, known });
+    let epoch = recovered.epoch;
+    if epoch.precedes(config.epoch) {
+        let known = config.epoch;
+        return Err(OpenError::Outdated { dir: config.dir.clone(), found: epoch, known });
     }
     snapshots.reach(recovered.purged)?;
-    Ok((LogStore::new(wal, recovered, dir.gauge.clone()), snapshots, incarnation))
+    Ok((LogStore::new(wal, recovered, dir.gauge.clone()), snapshots, epoch))
 }
 
 /// Transfers leadership while this manager leads with a disk that is stuck, full, or much slower than the

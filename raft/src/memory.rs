@@ -11,7 +11,8 @@ use futures_util::stream::StreamExt;
 use tokio::sync::{mpsc, watch};
 
 use crate::{
-    Answers, Entry, Exchange, Frames, Frozen, Log, Member, RaftId, StateMachine, Transport, Unreachable,
+    Entry, Exchange, Frames, Frozen, Log, Member, RaftId, ResponseStream, StateMachine, Transport,
+    Unreachable,
 };
 
 /// A network in memory; clones share it. Managers are found by their [`RaftId`].
@@ -157,7 +158,7 @@ impl Transport for Port {
         })
     }
 
-    fn append<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, Answers> {
+    fn append<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, ResponseStream> {
         Box::pin(async move {
             let peer = self.network.connect(self.me, to)?;
             let mut responses = peer.handle_append(self.network.guarded(frames, self.me, to.id));
@@ -180,7 +181,7 @@ impl Transport for Port {
             let responses = futures_util::stream::unfold(result, |mut result| async move {
                 Some((result.recv().await?, result))
             });
-            Ok(Box::pin(responses) as Answers)
+            Ok(Box::pin(responses) as ResponseStream)
         })
     }
 

@@ -54,7 +54,7 @@ impl LeaderContact {
 /// The request frames that are sent to a peer.
 pub type Frames = Pin<Box<dyn Stream<Item = Bytes> + Send>>;
 /// The response frames from a peer, until the connection breaks.
-pub type Answers = Pin<Box<dyn Stream<Item = Result<Bytes, Unreachable>> + Send>>;
+pub type ResponseStream = Pin<Box<dyn Stream<Item = Result<Bytes, Unreachable>> + Send>>;
 
 /// The error for a peer that could not be reached, or an exchange that was interrupted.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -87,7 +87,7 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Exchanges frames in order until either side ends its stream. The second frame must be sent without
     /// waiting for the first response.
-    fn append<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, Answers>;
+    fn append<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, ResponseStream>;
 
     /// Sends many large frames and returns one response.
     fn snapshot<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, Bytes>;
@@ -153,8 +153,8 @@ impl PeerContext {
                 disks.insert(sender, done.disk());
                 Ok(body)
             }
-            Body::Refused(refused) => {
-                Err(Unreachable(format!("{from} rejected the request: {}", refused.reason)))
+            Body::Refused(rejected) => {
+                Err(Unreachable(format!("{from} rejected the request: {}", rejected.reason)))
             }
             body => Ok(body),
         }
@@ -165,7 +165,7 @@ impl PeerContext {
         if let Some(now) = self.superseded() {
             return Err(format!(
                 "this manager belongs to cluster epoch {}, but the current epoch is {now}",
-                self.identity.incarnation
+                self.identity.epoch
             ));
         }
         let opened = wire::open(self.identity, self.me, frame).map_err(|rejected| {
@@ -346,7 +346,7 @@ impl NetStreamAppend<Types> for Client {
 
 /// The next response, or an error if one has been outstanding for longer than `max_wait`.
 async fn next_response(
-    responses: &mut Answers,
+    responses: &mut ResponseStream,
     outstanding: &AtomicU64,
     max_wait: Duration,
     from: &Member,

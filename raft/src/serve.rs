@@ -32,7 +32,7 @@ impl Log {
         let core = self.core();
         let (from, response) = match core.open(frame) {
             Ok((from, body)) => (from, core.answer(from, body).await),
-            Err(reason) => (RaftId(0), Body::refused(reason)),
+            Err(reason) => (RaftId(0), Body::rejected(reason)),
         };
         core.seal(from, response)
     }
@@ -74,16 +74,16 @@ impl Log {
                         }
                         Body::AppendDone(AppendDonePb::new(result, core.disk()))
                     }
-                    Err(error) => Body::refused(error),
+                    Err(error) => Body::rejected(error),
                 };
                 core.seal(RaftId(from.load(Ordering::Relaxed)), body)
             })
         };
-        let refused = stream::once(async move {
+        let rejected = stream::once(async move {
             let reason = refusal.lock().expect("nothing panics while it holds this lock").take()?;
-            Some(core.seal(RaftId(from.load(Ordering::Relaxed)), Body::refused(reason)))
+            Some(core.seal(RaftId(from.load(Ordering::Relaxed)), Body::rejected(reason)))
         });
-        Box::pin(responses.chain(refused.filter_map(std::future::ready)))
+        Box::pin(responses.chain(rejected.filter_map(std::future::ready)))
     }
 
     /// Receives and installs the snapshot that [`crate::Transport::snapshot`] delivers.
@@ -92,7 +92,7 @@ impl Log {
         let mut from = RaftId(0);
         let response = match core.receive_snapshot(std::pin::pin!(frames), &mut from).await {
             Ok(done) => Body::SnapshotDone(done),
-            Err(reason) => Body::refused(reason),
+            Err(reason) => Body::rejected(reason),
         };
         core.seal(from, response)
     }
@@ -113,25 +113,25 @@ impl Core {
                 self.record_full_members(&append);
                 match AppendRequest::try_from(append) {
                     Ok(request) => self.serve_append(request).await,
-                    Err(error) => Body::refused(error),
+                    Err(error) => Body::rejected(error),
                 }
             }
             Body::Vote(vote_request) => match self.raft.vote(vote_request.into()).await {
                 Ok(response) => Body::VoteDone(VoteDonePb::new(response, self.removed_at_index(from))),
-                Err(error) => Body::refused(error),
+                Err(error) => Body::rejected(error),
             },
             Body::PreVote(vote_request) => match self.raft.pre_vote(vote_request.into()).await {
                 Ok(response) => Body::VoteDone(VoteDonePb::new(response, self.removed_at_index(from))),
-                Err(error) => Body::refused(error),
+                Err(error) => Body::rejected(error),
             },
             Body::Transfer(transfer) => self.serve_transfer(transfer).await,
             Body::ReadIndex(_) => match self.leader_index().await {
                 Ok(index) => Body::ReadIndexDone(ReadIndexDonePb { index }),
                 Err(ReadError::NoLeader) => self.not_leader(),
-                Err(error) => Body::refused(error),
+                Err(error) => Body::rejected(error),
             },
             Body::Change(change) => self.handle_change(change).await,
-            _ => Body::refused("the message is not a request"),
+            _ => Body::rejected("the message is not a request"),
         }
     }
 
@@ -154,7 +154,7 @@ impl Core {
                 }
                 Body::AppendDone(AppendDonePb::new(result, self.disk()))
             }
-            Err(error) => Body::refused(error),
+            Err(error) => Body::rejected(error),
         }
     }
 
@@ -170,7 +170,7 @@ impl Core {
             Ok(Err(TransferLeaderError::LogNotFlushed { actual, .. })) => {
                 done.not_flushed = Some(FlushedPb { actual: actual.map(LogIdPb::from) });
             }
-            Err(error) => return Body::refused(error),
+            Err(error) => return Body::rejected(error),
         }
         Body::TransferDone(done)
     }

@@ -65,7 +65,7 @@ pub struct Status {
     /// should wipe its directory.
     pub removed: bool,
     /// The cluster epoch to which this log belongs.
-    pub incarnation: ClusterEpoch,
+    pub epoch: ClusterEpoch,
     /// The later epoch in which the cluster continues without this manager. The manager no longer votes
     /// or follows, and must be shut down.
     pub superseded: Option<ClusterEpoch>,
@@ -143,7 +143,7 @@ pub(crate) async fn publish(
         }
         let left_out_by = context.removed_by.load(Ordering::Relaxed);
         next.removed = left_out_by > next.membership_index;
-        next.incarnation = context.identity.incarnation;
+        next.epoch = context.identity.epoch;
         next.heartbeat = heartbeat;
         next.superseded = context.superseded();
         let is_changed = status.send_if_modified(|status| status.replace_with(next));
@@ -230,7 +230,7 @@ impl Members {
             quorum_seen_at: metrics.last_quorum_acked.and_then(|at| Instant::now().checked_sub(at.elapsed())),
             heartbeat: Duration::default(),
             removed: false,
-            incarnation: ClusterEpoch::FIRST,
+            epoch: ClusterEpoch::FIRST,
             superseded: None,
             failed,
             stalled: false,

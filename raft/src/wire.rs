@@ -38,7 +38,7 @@ pub(crate) struct Envelope {
     pub(crate) body: Option<Body>,
     /// 0 from managers that predate cluster epochs, which means the first.
     #[prost(uint64, tag = "22")]
-    pub(crate) incarnation: u64,
+    pub(crate) epoch: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -336,7 +336,7 @@ pub(crate) struct NotLeaderPb {
 }
 
 impl Body {
-    pub(crate) fn refused(reason: impl std::fmt::Display) -> Self {
+    pub(crate) fn rejected(reason: impl std::fmt::Display) -> Self {
         Body::Refused(RefusedPb { reason: reason.to_string() })
     }
 }
@@ -345,7 +345,7 @@ impl Body {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterIdentity {
     pub(crate) cluster: ClusterTag,
-    pub(crate) incarnation: ClusterEpoch,
+    pub(crate) epoch: ClusterEpoch,
 }
 
 /// The error for a message that was not accepted.
@@ -375,7 +375,7 @@ pub(crate) fn seal(identity: ClusterIdentity, from: RaftId, to: RaftId, body: Bo
         from: from.0,
         to: to.0,
         body: Some(body),
-        incarnation: identity.incarnation.0,
+        epoch: identity.epoch.0,
     };
     envelope.encode_to_vec().into()
 }
@@ -404,7 +404,7 @@ pub(crate) fn seal_append(
         from: from.0,
         to: to.0,
         body: None,
-        incarnation: identity.incarnation.0,
+        epoch: identity.epoch.0,
     };
     let entries: Vec<EntryField<'_>> = request.entries.iter().map(EntryField::new).collect();
     let len = head.encoded_len() + entries.iter().map(|entry| entry.encoded_len(ENTRIES_TAG)).sum::<usize>();
@@ -444,9 +444,9 @@ pub(crate) fn open(
         let theirs = ClusterTag(envelope.cluster);
         return Err(format!("the message is from cluster {theirs}, this is {}", identity.cluster).into());
     }
-    let theirs = ClusterEpoch(envelope.incarnation.max(ClusterEpoch::FIRST.0));
-    if theirs != identity.incarnation {
-        return Err(epoch_mismatch(identity.incarnation, theirs));
+    let theirs = ClusterEpoch(envelope.epoch.max(ClusterEpoch::FIRST.0));
+    if theirs != identity.epoch {
+        return Err(epoch_mismatch(identity.epoch, theirs));
     }
     if envelope.to != me.0 {
         return Err(format!("the message is meant for manager {}, this is {me}", RaftId(envelope.to)).into());
@@ -505,8 +505,7 @@ mod tests {
     #[test]
     fn a_message_for_another_is_refused() {
         let body = || Body::ReadIndex(Empty {});
-        let identity =
-            |cluster| ClusterIdentity { cluster: ClusterTag(cluster), incarnation: ClusterEpoch::FIRST };
+        let identity = |cluster| ClusterIdentity { cluster: ClusterTag(cluster), epoch: ClusterEpoch::FIRST };
         let frame = seal(identity(1), RaftId(2), RaftId(3), body());
         assert_eq!(open(identity(1), RaftId(3), frame.clone()), Ok((RaftId(2), body())));
         assert!(open(identity(9), RaftId(3), frame.clone()).unwrap_err().message.contains("cluster"));
@@ -517,7 +516,7 @@ mod tests {
 
     #[test]
     fn a_message_of_another_incarnation_is_refused_and_a_later_one_ends_ours() {
-        let identity = |incarnation| ClusterIdentity { cluster: ClusterTag(1), incarnation };
+        let identity = |epoch| ClusterIdentity { cluster: ClusterTag(1), epoch };
         let (first, second) = (ClusterEpoch::FIRST, ClusterEpoch::FIRST.next(7));
         let sealed = |of| seal(identity(of), RaftId(2), RaftId(3), Body::ReadIndex(Empty {}));
         let heard = |of, by| open(identity(by), RaftId(3), sealed(of)).map_err(|unfit| unfit.newer);
@@ -538,7 +537,7 @@ mod tests {
 
     #[test]
     fn appended_entries_arrive_unchanged() {
-        let identity = ClusterIdentity { cluster: ClusterTag(7), incarnation: ClusterEpoch::FIRST };
+        let identity = ClusterIdentity { cluster: ClusterTag(7), epoch: ClusterEpoch::FIRST };
         let vote: Vote = Vote::new_committed(4, 1);
         let id = |index| LogId { leader_id: vote.leader_id, index };
         let command = |byte| crate::types::Payload::Normal(crate::types::Command(vec![byte; 200].into()));

@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn a_route_is_written_as_host_and_path() {
-        for (text, shown) in [
+        for (text, rendered) in [
             ("a.test", "a.test"),
             ("A.Test./", "a.test"),
             ("a.test/api", "a.test/api"),
@@ -187,8 +187,8 @@ mod tests {
             ("10.0.0.1", "10.0.0.1"),
         ] {
             let rule = rule(text).expect(text);
-            assert_eq!(rule.to_string(), shown);
-            assert_eq!(shown.parse(), Ok(rule), "what is shown can be written");
+            assert_eq!(rule.to_string(), rendered);
+            assert_eq!(rendered.parse(), Ok(rule), "what is shown can be written");
         }
         for (text, why) in [
             ("https://a.test", "leave out the scheme"),

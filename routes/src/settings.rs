@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn blocks_are_read_and_contain_their_addresses() {
-        for (text, shown, inside, outside) in [
+        for (text, rendered, inside, outside) in [
             ("10.1.2.3/8", "10.0.0.0/8", "10.255.0.1", "11.0.0.0"),
             ("192.0.2.1", "192.0.2.1", "::ffff:192.0.2.1", "192.0.2.2"),
             ("192.0.2.1/32", "192.0.2.1", "192.0.2.1", "::1"),
@@ -138,7 +138,7 @@ mod tests {
             ("::1", "::1", "::1", "::2"),
         ] {
             let block: AddressBlock = text.parse().expect(text);
-            assert_eq!(block.to_string(), shown);
+            assert_eq!(block.to_string(), rendered);
             assert_eq!(block.to_string().parse(), Ok(block));
             assert!(block.contains(inside.parse().expect(inside)), "{text} {inside}");
             assert!(!block.contains(outside.parse().expect(outside)), "{text} {outside}");

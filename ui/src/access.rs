@@ -63,12 +63,12 @@ pub(super) fn check_site(method: &Method, headers: &HeaderMap) -> Result<(), Htt
         Some((name, port)) if port.bytes().all(|digit| digit.is_ascii_digit()) => name,
         _ => host,
     };
-    let refused = |why: &str| Err(HttpError::new(StatusCode::FORBIDDEN, why));
+    let rejected = |why: &str| Err(HttpError::new(StatusCode::FORBIDDEN, why));
     if !["127.0.0.1", "localhost", "[::1]"].contains(&name) {
-        return refused("the web UI is only served at 127.0.0.1 or localhost");
+        return rejected("the web UI is only served at 127.0.0.1 or localhost");
     }
     if *method != Method::GET && text(ORIGIN) != format!("http://{host}") {
-        return refused("cross-origin requests are not allowed");
+        return rejected("cross-origin requests are not allowed");
     }
     Ok(())
 }
@@ -122,11 +122,11 @@ mod tests {
         assert_eq!(check(Method::GET, "127.0.0.1:8080", ""), Ok(()));
         assert_eq!(check(Method::GET, "[::1]:8080", ""), Ok(()));
         assert_eq!(check(Method::POST, "127.0.0.1:8080", ours), Ok(()));
-        let refused = Err(StatusCode::FORBIDDEN);
-        assert_eq!(check(Method::GET, "rebound.example.com:8080", ""), refused);
-        assert_eq!(check(Method::GET, "", ""), refused);
-        assert_eq!(check(Method::POST, "127.0.0.1:8080", ""), refused);
-        assert_eq!(check(Method::POST, "127.0.0.1:8080", "http://127.0.0.1:3000"), refused);
-        assert_eq!(check(Method::POST, "127.0.0.1:8080", "https://example.com"), refused);
+        let rejected = Err(StatusCode::FORBIDDEN);
+        assert_eq!(check(Method::GET, "rebound.example.com:8080", ""), rejected);
+        assert_eq!(check(Method::GET, "", ""), rejected);
+        assert_eq!(check(Method::POST, "127.0.0.1:8080", ""), rejected);
+        assert_eq!(check(Method::POST, "127.0.0.1:8080", "http://127.0.0.1:3000"), rejected);
+        assert_eq!(check(Method::POST, "127.0.0.1:8080", "https://example.com"), rejected);
     }
 }

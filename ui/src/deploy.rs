@@ -47,9 +47,9 @@ pub(super) async fn plan(mut client: Client, body: &[u8]) -> Result<Reply, HttpE
     let Draft { name, text, prune } = serde_json::from_slice(body).map_err(HttpError::invalid)?;
     let name = checked_project_name(&name).map_err(anyhow::Error::from)?;
     let declared = declared(name, text)?;
-    let remarks = remarks(&declared);
+    let warnings = warnings(&declared);
     if !declared.is_whole() {
-        return Ok(reply::json(to_json(&json!({ "remarks": remarks }))));
+        return Ok(reply::json(to_json(&json!({ "remarks": warnings }))));
     }
     let origin = "rswarm ui".to_owned();
     let apply_set =
@@ -57,14 +57,14 @@ pub(super) async fn plan(mut client: Client, body: &[u8]) -> Result<Reply, HttpE
             .await?;
     let request = pb::PlannedRequest { what: Some(What::ApplySet(apply_set)) };
     let response = client.insight.rehearse(request).await?.into_inner();
-    let answer = json!({
-        "remarks": remarks,
+    let reply = json!({
+        "remarks": warnings,
         "warnings": response.warnings,
         "is_settled": response.settled,
         "diff": plan_diff(&response).into_iter().map(|(_, line)| line).collect::<Vec<_>>(),
         "plan": plan_file(&response),
     });
-    Ok(reply::json(to_json(&answer)))
+    Ok(reply::json(to_json(&reply)))
 }
 
 /// Applies a plan, and responds with a line for each object of the stack.
@@ -98,16 +98,16 @@ fn declared(name: &str, text: String) -> Result<Declared, HttpError> {
 }
 
 /// The errors and warnings to show.
-fn remarks(declared: &Declared) -> Vec<Diagnostic> {
-    let response = declared.diagnostics.iter().filter(|remark| remark.outcome != Outcome::Applied);
-    let rendered = response.map(|remark| {
-        let path = remark.place.to_string();
-        let text = if path.is_empty() { remark.text.clone() } else { format!("{path}: {}", remark.text) };
-        Diagnostic { line: remark.line, text, is_refused: remark.outcome == Outcome::Rejected }
+fn warnings(declared: &Declared) -> Vec<Diagnostic> {
+    let response = declared.diagnostics.iter().filter(|warning| warning.outcome != Outcome::Applied);
+    let rendered = response.map(|warning| {
+        let path = warning.place.to_string();
+        let text = if path.is_empty() { warning.text.clone() } else { format!("{path}: {}", warning.text) };
+        Diagnostic { line: warning.line, text, is_refused: warning.outcome == Outcome::Rejected }
     });
-    let mut remarks: Vec<Diagnostic> = rendered.collect();
-    remarks.dedup();
-    remarks
+    let mut warnings: Vec<Diagnostic> = rendered.collect();
+    warnings.dedup();
+    warnings
 }
 
 #[cfg(test)]
@@ -128,9 +128,9 @@ mod tests {
     #[test]
     fn a_slip_is_marked_with_its_line() {
         let declared = read("services:\n  web:\n    image: nginx\n    imgae: nginx\n");
-        let refused: Vec<Diagnostic> =
-            remarks(&declared).into_iter().filter(|remark| remark.is_refused).collect();
-        assert_eq!(refused.iter().map(|remark| remark.line).collect::<Vec<_>>(), [4], "{refused:?}");
+        let rejected: Vec<Diagnostic> =
+            warnings(&declared).into_iter().filter(|warning| warning.is_refused).collect();
+        assert_eq!(rejected.iter().map(|warning| warning.line).collect::<Vec<_>>(), [4], "{rejected:?}");
     }
 
     #[test]
@@ -138,7 +138,7 @@ mod tests {
         let declared = read("services:\n  web:\n    image: nginx\n    env_file: web.env\n");
         assert!(!declared.is_whole());
         let is_mentioned =
-            remarks(&declared).iter().any(|remark| remark.text.contains("`rswarm stack deploy`"));
+            warnings(&declared).iter().any(|warning| warning.text.contains("`rswarm stack deploy`"));
         assert!(is_mentioned, "{:?}", declared.diagnostics);
     }
 }

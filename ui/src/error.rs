@@ -30,6 +30,6 @@ impl From<anyhow::Error> for HttpError {
 
 impl From<tonic::Status> for HttpError {
     fn from(status: tonic::Status) -> Self {
-        anyhow::Error::from(rswarm_cli::failure::refused(&status)).into()
+        anyhow::Error::from(rswarm_cli::failure::rejected(&status)).into()
     }
 }

@@ -5,7 +5,7 @@ use super::query::Query;
 use super::reply::{self, Reply};
 use super::to_json;
 use futures_util::stream::{StreamExt as _, select_all};
-use rswarm_cli::failure::refused;
+use rswarm_cli::failure::rejected;
 use rswarm_cli::output::units::rfc3339;
 use rswarm_client::Client;
 use rswarm_proto::v1 as pb;
@@ -52,7 +52,7 @@ fn line_of_file(line: Result<pb::LogLine, Status>) -> String {
             format!("{} {} {text}\n", rfc3339(line.at_ns), line.task_name)
         }
         Ok(line) => format!("Note: {}\n", line.note),
-        Err(status) => format!("Note: {}\n", refused(&status)),
+        Err(status) => format!("Note: {}\n", rejected(&status)),
     }
 }
 
@@ -61,7 +61,7 @@ fn line(line: Result<pb::LogLine, Status>) -> String {
     let line = match line {
         Ok(line) if line.note.is_empty() => line,
         Ok(line) => return note(&line.note),
-        Err(status) => return note(&refused(&status).to_string()),
+        Err(status) => return note(&rejected(&status).to_string()),
     };
     // Fractional milliseconds, because JavaScript numbers are not precise enough for nanoseconds.
     let at_ms = (line.at_ns / 1_000) as f64 / 1e3;
@@ -89,7 +89,7 @@ mod tests {
         assert_eq!(line(Ok(written.clone())), wanted);
         let wanted = "2026-11-20T23:07:07.50025Z web.1 <script>\u{1b}[1m\u{fffd}\n";
         assert_eq!(line_of_file(Ok(written)), wanted);
-        let told = line(Err(Status::unavailable("node n2 is gone")));
-        assert_eq!(told, "[0,\"\",\"\",\"note\",\"node n2 is gone\",false]\n");
+        let report = line(Err(Status::unavailable("node n2 is gone")));
+        assert_eq!(report, "[0,\"\",\"\",\"note\",\"node n2 is gone\",false]\n");
     }
 }

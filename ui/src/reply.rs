@@ -33,7 +33,7 @@ pub(super) fn stream(kind: &'static str, chunks: impl Stream<Item = String> + Se
     with_headers(kind, StreamBody::new(frames).boxed_unsync())
 }
 
-pub(super) fn refused(refusal: HttpError) -> Reply {
+pub(super) fn rejected(refusal: HttpError) -> Reply {
     let mut reply = whole("text/plain; charset=utf-8", refusal.message);
     *reply.status_mut() = refusal.status;
     reply

@@ -71,7 +71,7 @@ impl Server {
 async fn answer(site: Arc<Site>, stream: TcpStream, peer: SocketAddr) {
     let service = service_fn(move |request| {
         let site = site.clone();
-        async move { Ok::<_, Infallible>(site.answer(request, peer).await.unwrap_or_else(reply::refused)) }
+        async move { Ok::<_, Infallible>(site.answer(request, peer).await.unwrap_or_else(reply::rejected)) }
     });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -111,20 +111,20 @@ mod tests {
              {headers}\r\n{body}"
         );
         stream.write_all(request.as_bytes()).await.expect("it reads");
-        let (mut answer, mut buffer) = (Vec::new(), [0; 4096]);
+        let (mut response, mut buffer) = (Vec::new(), [0; 4096]);
         while let Ok(count @ 1..) = stream.read(&mut buffer).await {
-            answer.extend_from_slice(&buffer[..count]);
-            if !until.is_empty() && String::from_utf8_lossy(&answer).contains(until) {
+            response.extend_from_slice(&buffer[..count]);
+            if !until.is_empty() && String::from_utf8_lossy(&response).contains(until) {
                 break;
             }
         }
-        String::from_utf8_lossy(&answer).into_owned()
+        String::from_utf8_lossy(&response).into_owned()
     }
 
     #[tokio::test]
     async fn a_browser_enters_with_the_word_and_stays_with_its_cookie() {
         let (port, word, _running) = serve().await;
-        let status = |answer: &str| answer.split(' ').nth(1).unwrap_or_default().to_owned();
+        let status = |response: &str| response.split(' ').nth(1).unwrap_or_default().to_owned();
         assert_eq!(status(&ask(port, "GET /", "", "", "").await), "200");
         let unknown = ask(port, "GET /session", "", "", "").await;
         assert!(status(&unknown) == "401" && unknown.contains("`rswarm ui`"), "{unknown}");

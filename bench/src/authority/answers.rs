@@ -1,17 +1,17 @@
-//! The responses of an [`Authority`] to ACME requests (RFC 8555).
+//! The responses of an [`AcmeServer`] to ACME requests (RFC 8555).
 
-use super::{Authority, Order, limit, token, url};
+use super::{AcmeServer, Order, limit, token, url};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rcgen::{CertificateSigningRequestParams, Issuer};
 use serde_json::{Value, json};
 
 /// The status, headers and body of a response.
-type Answer = (u16, Vec<(&'static str, String)>, String);
+type HttpResponse = (u16, Vec<(&'static str, String)>, String);
 
-impl Authority {
+impl AcmeServer {
     /// The response to a request about an order. `None` if the request is invalid.
-    pub(super) fn answer(&self, kind: &str, number: usize, payload: &Value) -> Option<Answer> {
+    pub(super) fn answer(&self, kind: &str, number: usize, payload: &Value) -> Option<HttpResponse> {
         let body = match kind {
             "directory" => {
                 let urls = json!({
@@ -43,7 +43,7 @@ impl Authority {
         Some((200, vec![], body))
     }
 
-    fn take(&self, payload: &Value) -> Option<Answer> {
+    fn take(&self, payload: &Value) -> Option<HttpResponse> {
         let mut known = self.known();
         if let Some(seconds) = known.busy_secs {
             let problem = json!({

@@ -14,7 +14,7 @@ use tokio_rustls::TlsConnector;
 const PROTOCOL: &[u8] = b"acme-tls/1";
 
 /// Whether the certificate that a machine presents for a host contains the challenge response.
-pub async fn proves(machine: Ipv4Addr, host: &str, answer: &str) -> io::Result<bool> {
+pub async fn proves(machine: Ipv4Addr, host: &str, response: &str) -> io::Result<bool> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
     let config = config.map_err(io::Error::other)?.dangerous();
@@ -26,10 +26,11 @@ pub async fn proves(machine: Ipv4Addr, host: &str, answer: &str) -> io::Result<b
     let stream = TcpStream::connect((machine, 443)).await?;
     let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
     let (_, session) = stream.get_ref();
-    let shown = session.peer_certificates().and_then(|shown| shown.first()).map(|shown| shown.to_vec());
-    let expected = digest(&SHA256, answer.as_bytes());
+    let rendered =
+        session.peer_certificates().and_then(|rendered| rendered.first()).map(|rendered| rendered.to_vec());
+    let expected = digest(&SHA256, response.as_bytes());
     let expected: &[u8] = expected.as_ref();
-    let is_there = shown.unwrap_or_default().windows(expected.len()).any(|part| part == expected);
+    let is_there = rendered.unwrap_or_default().windows(expected.len()).any(|part| part == expected);
     Ok(is_there && session.alpn_protocol() == Some(PROTOCOL))
 }
 

@@ -35,7 +35,7 @@ const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
 type HasRecord = Box<dyn Fn(&str, &str) -> bool + Send + Sync>;
 
 /// An ACME server with its root certificate and state.
-pub struct Authority {
+pub struct AcmeServer {
     root: CertificateParams,
     root_pem: String,
     key: KeyPair,
@@ -73,7 +73,7 @@ fn url(path: &str) -> String {
     format!("http://127.0.0.1:{PORT}/{path}")
 }
 
-impl Authority {
+impl AcmeServer {
     /// Creates an ACME server that validates all hosts against one machine. `has_record` says whether a host's DNS
     /// records contain the challenge response.
     ///
@@ -95,10 +95,10 @@ impl Authority {
     /// Serves daemons on [`PORT`] of one network, forever.
     pub async fn serve(self: Arc<Self>, listener: TcpListener) {
         while let Ok((stream, _)) = listener.accept().await {
-            let authority = self.clone();
+            let acme_server = self.clone();
             let service = service_fn(move |request: Request<Incoming>| {
-                let authority = authority.clone();
-                async move { Ok::<_, Infallible>(authority.respond(request).await) }
+                let acme_server = acme_server.clone();
+                async move { Ok::<_, Infallible>(acme_server.respond(request).await) }
             });
             tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
         }
@@ -165,8 +165,8 @@ impl Authority {
             "challenge" | "handshake" | "record" => self.check(kind, number).await,
             _ => {}
         }
-        let answer = self.answer(kind, number, &part(&body, "payload"));
-        let (status, fields, body) = answer.unwrap_or_else(|| (400, vec![], String::new()));
+        let reply = self.answer(kind, number, &part(&body, "payload"));
+        let (status, fields, body) = reply.unwrap_or_else(|| (400, vec![], String::new()));
         let mut response = Response::builder().status(status).header("replay-nonce", "nonce");
         for (name, value) in fields {
             response = response.header(name, value);

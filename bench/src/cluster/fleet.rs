@@ -51,7 +51,7 @@ struct Expected(Mutex<BTreeMap<String, Service>>);
 struct Service {
     count: usize,
     known: BTreeSet<TaskId>,
-    tell: Option<oneshot::Sender<Instant>>,
+    report: Option<oneshot::Sender<Instant>>,
 }
 
 impl Fleet {
@@ -85,11 +85,11 @@ impl Fleet {
 
     /// Resolves when the nodes know all `count` tasks of a service that is yet to be created.
     pub fn expect(&self, service: &str, count: u32) -> oneshot::Receiver<Instant> {
-        let (tell, told) = oneshot::channel();
-        let service_entry = Service { count: count as usize, known: BTreeSet::new(), tell: Some(tell) };
+        let (tell, report) = oneshot::channel();
+        let service_entry = Service { count: count as usize, known: BTreeSet::new(), report: Some(tell) };
         let mut expected = self.expected.0.lock().unwrap_or_else(PoisonError::into_inner);
         expected.insert(service.to_owned(), service_entry);
-        told
+        report
     }
 
     /// Ends all sessions.
@@ -110,7 +110,7 @@ impl Fleet {
             ..Description::default()
         };
         let (key_pem, csr_pem) = ca::request()?;
-        let ask = pb::IssueCertificateRequest {
+        let request = pb::IssueCertificateRequest {
             csr_pem,
             secret: token.secret.clone(),
             hostname: hostname.clone(),
@@ -119,7 +119,7 @@ impl Fleet {
             availability: pb::Availability::Active.into(),
             description: Some((&description).into()),
         };
-        let issued = request_join(addrs, token, ask).await?;
+        let issued = request_join(addrs, token, request).await?;
         let credentials = Credentials::new(&issued.cert_pem, &issued.ca_pem, &key_pem)?;
         let known = issued.managers.iter().map(|manager| ManagerAddr {
             node: manager.node_id.clone(),
@@ -129,8 +129,8 @@ impl Fleet {
         let managers = Managers { known: known.collect(), ..Managers::default() };
         let (heard, hears) = mpsc::channel(QUEUE_CAPACITY);
         let outbox = Outbox::default();
-        let incarnation = ClusterEpoch(issued.incarnation);
-        let (member_status, stands) = watch::channel(MemberStatus { incarnation, seat: 0, lost: false });
+        let epoch = ClusterEpoch(issued.epoch);
+        let (member_status, stands) = watch::channel(MemberStatus { epoch, member_id: 0, lost: false });
         let session = Session {
             dialer: Arc::new(Dialer::new(credentials, issued.cluster_id.clone())?),
             outbox: outbox.clone(),
@@ -208,15 +208,15 @@ impl Agent {
                     self.assign(assignment);
                 }
                 SessionMessage::Table(table) => self.outbox.taken(table.generation),
-                SessionMessage::News(news) if news.follows != 0 && news.follows != self.table => {
+                SessionMessage::Update(update) if update.follows != 0 && update.follows != self.table => {
                     self.outbox.missed(self.table);
                 }
-                SessionMessage::News(news) => {
-                    if self.reads && convert::pieces(&news).is_err() {
+                SessionMessage::Update(update) => {
+                    if self.reads && convert::chunks(&update).is_err() {
                         return;
                     }
-                    self.table = news.generation;
-                    self.outbox.taken(news.generation);
+                    self.table = update.generation;
+                    self.outbox.taken(update.generation);
                 }
                 // Only fenced tasks need these messages, and this node has none.
                 SessionMessage::Managers(_) | SessionMessage::Confirmed(_) => {}
@@ -251,7 +251,7 @@ impl Agent {
                             Observation::Ended { exit_code: Some(0), error: String::new() },
                         ));
                     }
-                    Action::Retune { .. } => {}
+                    Action::UpdateInPlace { .. } => {}
                     Action::Remove(task) => seen.push_back((task, Observation::Gone)),
                 }
             }
@@ -269,9 +269,9 @@ impl Expected {
             let Some(service) = expected.get_mut(&task.service_name) else { continue };
             service.known.insert(task.id);
             if service.known.len() >= service.count
-                && let Some(tell) = service.tell.take()
+                && let Some(report) = service.report.take()
             {
-                let _ = tell.send(Instant::now());
+                let _ = report.send(Instant::now());
                 expected.remove(&task.service_name);
             }
         }

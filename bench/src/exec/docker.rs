@@ -20,9 +20,11 @@ impl Docker {
     /// Finds the dockerd that `docker` connects to, and imports the image. `None` if there is no dockerd.
     pub fn find(base: &Path) -> Result<Option<Self>> {
         let Some(path) = installed("docker") else { return Ok(None) };
-        let asked = Command::new(&path).args(["version", "--format", "{{.Server.Version}}"]).output();
-        let Some(answer) = asked.ok().filter(|answer| answer.status.success()) else { return Ok(None) };
-        let version = String::from_utf8_lossy(&answer.stdout).trim().to_owned();
+        let requested = Command::new(&path).args(["version", "--format", "{{.Server.Version}}"]).output();
+        let Some(response) = requested.ok().filter(|response| response.status.success()) else {
+            return Ok(None);
+        };
+        let version = String::from_utf8_lossy(&response.stdout).trim().to_owned();
         let (root, errors) = (base.join("docker/root"), base.join("docker/errors"));
         program::image(&root)?;
         std::fs::create_dir(&errors).with_context(|| format!("cannot make {}", errors.display()))?;

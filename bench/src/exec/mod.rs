@@ -205,7 +205,7 @@ impl Site {
         }
         let mut figures = Vec::new();
         for (by, times) in everybody.iter().zip(&times) {
-            let [p50, p99, words] = match self.name(*by).as_str() {
+            let [p50, p99, message] = match self.name(*by).as_str() {
                 "us" => {
                     ["exec.first.p50_ms", "exec.first.p99_ms", "create and start to the first instruction"]
                 }
@@ -214,11 +214,11 @@ impl Site {
                 "docker" => ["docker.first.p50_ms", "docker.first.p99_ms", "the same by docker run"],
                 _ => ["crun.first.p50_ms", "crun.first.p99_ms", "the same by crun, without a shim"],
             };
-            figures.extend(Figure::new(p50, words, Of::Median, times, "ms"));
-            figures.extend(Figure::new(p99, words, Of::P99, times, "ms"));
+            figures.extend(Figure::new(p50, message, Of::Median, times, "ms"));
+            figures.extend(Figure::new(p99, message, Of::P99, times, "ms"));
         }
         for (by, theirs) in everybody.iter().zip(&times).skip(1) {
-            let (goal, words, target) = match self.name(*by).as_str() {
+            let (goal, message, target) = match self.name(*by).as_str() {
                 "floor" => ("exec.first.vs_floor", "our time over the bare clone's", "<=6"),
                 "runc" => ("exec.first.vs_runc", "our time over runc's", "<=0.35"),
                 "docker" => continue,
@@ -226,7 +226,7 @@ impl Site {
             };
             let ratios: Samples = times[0].iter().zip(theirs.iter()).map(|(us, other)| us / other).collect();
             figures.extend(
-                Figure::new(goal, words, Of::Median, &ratios, "").map(|figure| figure.target(target)),
+                Figure::new(goal, message, Of::Median, &ratios, "").map(|figure| figure.target(target)),
             );
         }
         Ok(figures)
@@ -302,13 +302,13 @@ impl Site {
         }
         let mut figures = Vec::new();
         for (by, own) in everybody.iter().zip(&rates) {
-            let (goal, words) = match self.name(*by).as_str() {
+            let (goal, message) = match self.name(*by).as_str() {
                 "us" => ("exec.hundred.per_s", "containers started and ended a second, 8 at a time"),
                 "runc" => ("runc.hundred.per_s", "the same by runc"),
                 "docker" => ("docker.hundred.per_s", "the same by docker run"),
                 _ => ("crun.hundred.per_s", "the same by crun"),
             };
-            figures.extend(Figure::new(goal, words, Of::Median, own, "/s"));
+            figures.extend(Figure::new(goal, message, Of::Median, own, "/s"));
         }
         for (by, theirs) in everybody.iter().zip(&rates).skip(1) {
             let ratios: Samples = rates[0].iter().zip(theirs.iter()).map(|(us, other)| us / other).collect();
@@ -318,8 +318,8 @@ impl Site {
                         .map(|figure| figure.target(">=3"))
                 }
                 "docker" => {
-                    let words = "our rate over docker run's";
-                    Figure::new("exec.hundred.vs_docker", words, Of::Median, &ratios, "")
+                    let message = "our rate over docker run's";
+                    Figure::new("exec.hundred.vs_docker", message, Of::Median, &ratios, "")
                         .map(|figure| figure.target(">=15"))
                 }
                 _ => Figure::new("exec.hundred.vs_crun", "our rate over crun's", Of::Median, &ratios, ""),

@@ -84,14 +84,14 @@ impl Oci {
     /// If it cannot run a container, with its error output.
     pub fn fit(&mut self, stamp: &Stamp) -> Result<()> {
         let _held = stamp.hold()?;
-        let Err(refused) = self.bundle("fits", stamp)?.run()?.finish() else { return Ok(()) };
+        let Err(rejected) = self.bundle("fits", stamp)?.run()?.finish() else { return Ok(()) };
         if let Value::Object(resources) = &mut self.template["linux"]["resources"] {
             resources.remove("devices");
         }
         if self.bundle("fits-bare", stamp)?.run()?.finish().is_err() {
-            return Err(refused);
+            return Err(rejected);
         }
-        super::note(&format!("{}: without a filter of devices: {refused}", self.name));
+        super::note(&format!("{}: without a filter of devices: {rejected}", self.name));
         Ok(())
     }
 
@@ -139,11 +139,11 @@ impl Running {
     /// Waits until the container has ended.
     pub fn finish(mut self) -> Result<()> {
         let status = self.child.wait().context("cannot wait for the runtime")?;
-        let mut words = String::new();
+        let mut message = String::new();
         if let Ok(mut file) = File::open(&self.errors) {
-            let _ = file.read_to_string(&mut words);
+            let _ = file.read_to_string(&mut message);
         }
-        ensure!(status.success(), "{status}: {}", words.trim());
+        ensure!(status.success(), "{status}: {}", message.trim());
         Ok(())
     }
 }

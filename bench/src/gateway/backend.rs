@@ -33,12 +33,12 @@ async fn answer(mut stream: TcpStream) {
             continue;
         }
         let is_socket = request.to_ascii_lowercase().windows(9).any(|word| word == b"websocket");
-        let answer = if is_socket {
+        let response = if is_socket {
             &b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n"[..]
         } else {
             &page[..]
         };
-        if stream.write_all(answer).await.is_err() {
+        if stream.write_all(response).await.is_err() {
             return;
         }
         request.clear();

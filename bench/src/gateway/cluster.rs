@@ -2,7 +2,7 @@
 //! certificate on all of them. An in-process ACME server issues the certificates.
 
 use super::load::config;
-use crate::authority::{self, Authority};
+use crate::authority::{self, AcmeServer};
 use crate::figure::{Figure, Of, Samples};
 use crate::site::Site;
 use crate::{demo_service, note};
@@ -84,9 +84,9 @@ async fn changes(site: &Site, leader: &str, count: usize) -> Result<Samples> {
 /// Seconds until all gateways serve a new service with a valid certificate.
 async fn certificates(site: &Site, leader: &str, trials: usize) -> Result<Samples> {
     let machine = site.names().last().context("a lab has a node")?;
-    let authority = Arc::new(Authority::new(site.address(machine)?, |_, _| false)?);
+    let acme_server = Arc::new(AcmeServer::new(site.address(machine)?, |_, _| false)?);
     for listener in site.listen(authority::PORT)? {
-        tokio::spawn(authority.clone().serve(listener));
+        tokio::spawn(acme_server.clone().serve(listener));
     }
     let acme = pb::Acme {
         email: "bench@a.test".into(),
@@ -97,16 +97,16 @@ async fn certificates(site: &Site, leader: &str, trials: usize) -> Result<Sample
     let request = pb::UpdateClusterRequest { acme: Some(acme), ..Default::default() };
     let ordering = site.client(leader).await?.control.update_cluster(request).await;
     ordering.context("the cluster orders no certificates")?;
-    let tls = trusting(&authority)?;
+    let tls = trusting(&acme_server)?;
     let mut samples = Samples::default();
     let trials = trials.min(ORDERS_MAX);
     for number in 1..=trials {
         let (name, host) = (format!("bench-certificate-{number}"), format!("certificate-{number}.test"));
         let spec = routed(&name, &host)?;
-        let asked = Instant::now();
+        let requested = Instant::now();
         site.create(leader, &spec).await?;
         answered(site, &host, Some(&tls)).await?;
-        let took = asked.elapsed().as_secs_f64();
+        let took = requested.elapsed().as_secs_f64();
         note(&format!("certificate {number} of {trials}: on all nodes after {took:.2} s"));
         samples.push(took);
         site.remove(leader, &name).await?;
@@ -123,16 +123,16 @@ fn routed(name: &str, host: &str) -> Result<ServiceSpec> {
 }
 
 /// A TLS client configuration that trusts only this CA.
-fn trusting(authority: &Authority) -> Result<Arc<ClientConfig>> {
+fn trusting(acme_server: &AcmeServer) -> Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(authority.root_pem().as_bytes())?)?;
+    roots.add(CertificateDer::from_pem_slice(acme_server.root_pem().as_bytes())?)?;
     config(&roots, "http/1.1")
 }
 
 /// Waits until a task responds for `host` through every node's gateway, over TLS if `tls` is set.
 async fn answered(site: &Site, host: &str, tls: Option<&Arc<ClientConfig>>) -> Result<()> {
     let port = PORTS[usize::from(tls.is_some())];
-    let asked = site.names().iter().map(|node| async move {
+    let requested = site.names().iter().map(|node| async move {
         let gateway = SocketAddr::from((site.address(node)?, port));
         let answered = async {
             while !is_answered(gateway, host, tls).await {
@@ -142,7 +142,7 @@ async fn answered(site: &Site, host: &str, tls: Option<&Arc<ClientConfig>>) -> R
         let late = || format!("{node} does not answer for {host} within {} s", WAIT_TIMEOUT.as_secs());
         timeout(WAIT_TIMEOUT, answered).await.with_context(late)
     });
-    try_join_all(asked).await?;
+    try_join_all(requested).await?;
     Ok(())
 }
 
@@ -181,8 +181,8 @@ mod tests {
 
     #[test]
     fn an_answer_counts_only_with_a_certificate_of_the_authority() {
-        let authority = || Authority::new(Ipv4Addr::LOCALHOST, |_, _| false).expect("an authority");
-        let (own, other) = (authority(), authority());
+        let acme_server = || AcmeServer::new(Ipv4Addr::LOCALHOST, |_, _| false).expect("an authority");
+        let (own, other) = (acme_server(), acme_server());
         let directory = tempfile::tempdir().expect("a directory");
         let (chain, key) = own.issue(&[HOST]).expect("a certificate");
         std::fs::write(directory.path().join("cert.pem"), chain).expect("it is written");
@@ -192,7 +192,7 @@ mod tests {
             let backend = backend::start().await.expect("a backend");
             let site = proxy::Site { directory: directory.path().into(), backend };
             let ports = proxy::serve_here(&site).await.expect("a gateway");
-            let [own, other] = [own, other].map(|authority| trusting(&authority).expect("a certificate"));
+            let [own, other] = [own, other].map(|acme_server| trusting(&acme_server).expect("a certificate"));
             assert!(is_answered(ports.tls, HOST, Some(&own)).await);
             assert!(!is_answered(ports.tls, HOST, Some(&other)).await, "its authority is not trusted");
             assert!(is_answered(ports.plain, HOST, None).await);

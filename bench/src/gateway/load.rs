@@ -105,26 +105,26 @@ impl Clients {
     }
 
     async fn ask(self, load: Load, ports: Ports, progress: Arc<Progress>) -> Result<()> {
-        let mut answer = Vec::with_capacity(4 << 10);
+        let mut response = Vec::with_capacity(4 << 10);
         match load {
             Load::Plain => {
                 let mut stream = connect(ports.plain).await?;
                 while progress.goes_on() {
-                    request(&mut stream, &mut answer).await?;
+                    request(&mut stream, &mut response).await?;
                     progress.count();
                 }
             }
             Load::Tls => {
                 let mut stream = connect_tls(ports.tls, &self.http1).await?;
                 while progress.goes_on() {
-                    request(&mut stream, &mut answer).await?;
+                    request(&mut stream, &mut response).await?;
                     progress.count();
                 }
             }
             Load::Handshakes => {
                 while progress.goes_on() {
                     let mut stream = connect_tls(ports.tls, &self.http1).await?;
-                    request(&mut stream, &mut answer).await?;
+                    request(&mut stream, &mut response).await?;
                     progress.count();
                 }
             }
@@ -153,11 +153,11 @@ impl Clients {
                 "GET / HTTP/1.1\r\nhost: {HOST}\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n"
             );
             stream.write_all(wish.as_bytes()).await?;
-            let mut answer = Vec::new();
-            while !answer.ends_with(HEADERS_END) {
-                ensure!(stream.read_buf(&mut answer).await? > 0, "the proxy rejected a WebSocket upgrade");
+            let mut response = Vec::new();
+            while !response.ends_with(HEADERS_END) {
+                ensure!(stream.read_buf(&mut response).await? > 0, "the proxy rejected a WebSocket upgrade");
             }
-            ensure!(answer.starts_with(b"HTTP/1.1 101 "), "the proxy rejected a WebSocket upgrade");
+            ensure!(response.starts_with(b"HTTP/1.1 101 "), "the proxy rejected a WebSocket upgrade");
             sockets.push(stream);
         }
         Ok(sockets)
@@ -200,21 +200,25 @@ async fn connect_tls(address: SocketAddr, config: &Arc<ClientConfig>) -> Result<
 }
 
 /// Sends a request, and waits for the complete response.
-async fn request(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), answer: &mut Vec<u8>) -> Result<()> {
+async fn request(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), response: &mut Vec<u8>) -> Result<()> {
     let exchange = async {
         stream.write_all(format!("GET / HTTP/1.1\r\nhost: {HOST}\r\n\r\n").as_bytes()).await?;
         stream.flush().await?;
-        answer.clear();
+        response.clear();
         loop {
-            ensure!(stream.read_buf(answer).await? > 0, "the proxy closed the connection");
-            let head = answer.windows(HEADERS_END.len()).position(|bytes| bytes == HEADERS_END);
-            if head.is_some_and(|at| answer.len() >= at + HEADERS_END.len() + BODY_BYTES) {
+            ensure!(stream.read_buf(response).await? > 0, "the proxy closed the connection");
+            let head = response.windows(HEADERS_END.len()).position(|bytes| bytes == HEADERS_END);
+            if head.is_some_and(|at| response.len() >= at + HEADERS_END.len() + BODY_BYTES) {
                 return anyhow::Ok(());
             }
         }
     };
     timeout(WAIT_TIMEOUT, exchange).await.context("the proxy did not respond")??;
-    ensure!(answer.starts_with(b"HTTP/1.1 200 "), "the proxy returned {}", String::from_utf8_lossy(answer));
+    ensure!(
+        response.starts_with(b"HTTP/1.1 200 "),
+        "the proxy returned {}",
+        String::from_utf8_lossy(response)
+    );
     Ok(())
 }
 

@@ -15,7 +15,7 @@ use super::note;
 use anyhow::{Context, Result, ensure};
 use load::{Clients, HOST, Load};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use processors::Processors;
+use processors::CpuSplit;
 use proxy::{Proxy, ProxyKind, Site};
 use std::collections::BTreeMap;
 use std::fs;
@@ -81,12 +81,12 @@ pub fn run(trials: usize, interrupted: Arc<AtomicBool>) -> Result<Vec<Figure>> {
     fs::write(directory.0.join("cert.pem"), made.cert.pem())?;
     fs::write(directory.0.join("key.pem"), made.signing_key.serialize_pem())?;
     let clients = Clients::new(made.cert.der().clone())?;
-    let processors = Processors::divide()?;
+    let cpus = CpuSplit::divide()?;
     let others = || tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    let runtime = processors.of_others(others)?.context("cannot start")?;
+    let runtime = cpus.of_others(others)?.context("cannot start")?;
     let backend = runtime.block_on(backend::start())?;
     let site = Site { directory: directory.0.clone(), backend };
-    let bench = Bench { site, clients, processors, runtime, interrupted };
+    let bench = Bench { site, clients, cpus, runtime, interrupted };
 
     let peers: Vec<ProxyKind> = ProxyKind::PEERS.into_iter().filter(|peer| peer.is_installed()).collect();
     for missing in ProxyKind::PEERS.iter().filter(|peer| !peers.contains(peer)) {
@@ -124,7 +124,7 @@ pub fn run(trials: usize, interrupted: Arc<AtomicBool>) -> Result<Vec<Figure>> {
 struct Bench {
     site: Site,
     clients: Clients,
-    processors: Processors,
+    cpus: CpuSplit,
     runtime: Runtime,
     interrupted: Arc<AtomicBool>,
 }
@@ -133,7 +133,7 @@ impl Bench {
     /// The speed of a proxy under each load.
     fn speeds(&self, make: ProxyKind) -> Result<[f64; GOALS.len()]> {
         ensure!(!self.interrupted.load(Ordering::Relaxed), "interrupted");
-        let proxy = Proxy::start(make, &self.site, &self.processors)?;
+        let proxy = Proxy::start(make, &self.site, &self.cpus)?;
         let mut speeds = [0.0; GOALS.len()];
         for (speed, goals) in speeds.iter_mut().zip(&GOALS) {
             let measured = self.clients.load(goals.load, proxy.ports, LOAD_DURATION, || proxy.used());
@@ -158,7 +158,7 @@ impl Bench {
         }
         // The gateway inherits it.
         setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
-        let proxy = Proxy::start(ProxyKind::Rswarm, &self.site, &self.processors)?;
+        let proxy = Proxy::start(ProxyKind::Rswarm, &self.site, &self.cpus)?;
         let sockets = self
             .runtime
             .block_on(self.clients.sockets(proxy.ports, count as usize))

@@ -5,13 +5,13 @@ use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
 
 /// The split of the CPUs between the proxy and everything else.
-pub struct Processors {
+pub struct CpuSplit {
     all: CpuSet,
     proxy: CpuSet,
     others: CpuSet,
 }
 
-impl Processors {
+impl CpuSplit {
     /// Reserves the first CPU for the proxy. If there is only one, everything shares it.
     pub fn divide() -> Result<Self> {
         let all = sched_getaffinity(Pid::from_raw(0)).context("cannot get the CPU affinity")?;
@@ -36,9 +36,9 @@ impl Processors {
         self.on(&self.others, act)
     }
 
-    fn on<T>(&self, processors: &CpuSet, act: impl FnOnce() -> T) -> Result<T> {
+    fn on<T>(&self, cpus: &CpuSet, act: impl FnOnce() -> T) -> Result<T> {
         let this = Pid::from_raw(0);
-        sched_setaffinity(this, processors).context("cannot set the CPU affinity")?;
+        sched_setaffinity(this, cpus).context("cannot set the CPU affinity")?;
         let result = act();
         sched_setaffinity(this, &self.all).context("cannot restore the CPU affinity")?;
         Ok(result)

@@ -2,7 +2,7 @@
 //! forwards all requests to the same upstream.
 
 use super::load::HOST;
-use super::processors::Processors;
+use super::processors::CpuSplit;
 use anyhow::{Context, Result, anyhow, bail};
 use rswarm_chaos::process::{TICKS_PER_SECOND, usage};
 use rswarm_gateway::table::{Certificate, Service, Table, Task};
@@ -121,7 +121,7 @@ impl ProxyKind {
 
 impl Proxy {
     /// Starts a proxy on its reserved CPU, and waits until it forwards requests.
-    pub fn start(make: ProxyKind, site: &Site, processors: &Processors) -> Result<Self> {
+    pub fn start(make: ProxyKind, site: &Site, cpus: &CpuSplit) -> Result<Self> {
         let ports = Ports { plain: free()?, tls: free()? };
         let log = site.directory.join(format!("{}.log", make.name()));
         let mut command = make.command(site, ports)?;
@@ -131,7 +131,7 @@ impl Proxy {
             .env("HOME", &site.directory)
             .env("XDG_DATA_HOME", &site.directory);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(&log)?);
-        let child = processors.of_proxy(|| command.spawn())?;
+        let child = cpus.of_proxy(|| command.spawn())?;
         let mut proxy =
             Self { child: child.with_context(|| format!("cannot start {}", make.name()))?, ports };
         let deadline = Instant::now() + WAIT_TIMEOUT;

@@ -26,7 +26,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Default)]
 pub struct Conditions {
     /// The CPUs of the sender and of the receiver.
-    pub processors: Option<[CpuSet; 2]>,
+    pub cpus: Option<[CpuSet; 2]>,
     /// The congestion control of both ends.
     pub congestion_control: Option<&'static str>,
     /// How many streams flow beside the first one.
@@ -48,8 +48,8 @@ impl Conditions {
 
     /// Pins the calling thread, which is the sender (0) or the receiver (1), to its CPU.
     fn settle(&self, end: usize) -> Result<()> {
-        let Some(processors) = &self.processors else { return Ok(()) };
-        sched_setaffinity(Pid::from_raw(0), &processors[end]).context("cannot set the CPU affinity")
+        let Some(cpus) = &self.cpus else { return Ok(()) };
+        sched_setaffinity(Pid::from_raw(0), &cpus[end]).context("cannot set the CPU affinity")
     }
 }
 
@@ -134,10 +134,10 @@ impl Ends {
             let mut buffer = [0x5a; REQUEST_BYTES];
             let started_at = Instant::now();
             while started_at.elapsed() < lasting {
-                let asked = Instant::now();
+                let requested = Instant::now();
                 client.write_all(&buffer).context("the connection broke")?;
                 client.read_exact(&mut buffer).context("the connection broke")?;
-                took.push(asked.elapsed().as_secs_f64() * 1e6);
+                took.push(requested.elapsed().as_secs_f64() * 1e6);
             }
             drop(client);
             Ok(took)

@@ -2,7 +2,7 @@
 //! connections a second, first by the virtual IP and then by a published port.
 
 use super::flow::{self, Calls};
-use super::place::{self, Authority, Machine, Node, Pins};
+use super::place::{self, Machine, Node, Pins, TestCa};
 use crate::figure::{Figure, Of, Samples};
 use crate::note;
 use anyhow::{Context, Result};
@@ -46,7 +46,7 @@ impl Site {
             switch.with_links(async move |links| Ok(links.set_bridge(&port, "sw").await?))
         };
         let pins = Pins::new()?;
-        let authority = Authority::new()?;
+        let authority = TestCa::new()?;
         let table = table()?;
         let mut nodes = Vec::new();
         let mut containers = Vec::new();

@@ -1,6 +1,6 @@
 //! The memory that a node needs for each peer and each endpoint.
 
-use super::place::{self, Authority};
+use super::place::{self, TestCa};
 use crate::figure::{Figure, Of, Samples};
 use anyhow::{Context, Result};
 use rswarm_chaos::process;
@@ -38,7 +38,7 @@ fn private_kb() -> Result<f64> {
 }
 
 async fn per_peer() -> Result<f64> {
-    let authority = Authority::new()?;
+    let authority = TestCa::new()?;
     let mut meshes = Vec::new();
     for number in 0..MESHES {
         let config = authority.mesh(&place::id(number), (Ipv4Addr::LOCALHOST, 0).into())?;

@@ -104,9 +104,9 @@ pub fn default_route(machine: &Machine, netns: &Netns, gateway: Ipv4Addr) -> Res
 }
 
 /// The CA that signs the nodes' certificates.
-pub struct Authority(ca::Root);
+pub struct TestCa(ca::Root);
 
-impl Authority {
+impl TestCa {
     /// Generates a new CA.
     pub fn new() -> Result<Self> {
         ca::Root::generate(CLUSTER, SystemTime::now()).map(Self)
@@ -171,7 +171,7 @@ impl Node {
     /// Starts the overlay on `machine`, at `underlay`.
     pub fn start(
         machine: Machine,
-        authority: &Authority,
+        authority: &TestCa,
         id: &NodeId,
         underlay: Ipv4Addr,
         pins: &Pins,

@@ -2,7 +2,7 @@
 //! (a bridge on each machine), the overlay, and `wireguard-go` if it is installed.
 
 use super::flow::{Conditions, Ends};
-use super::place::{self, Authority, Machine, Node, Pins};
+use super::place::{self, Machine, Node, Pins, TestCa};
 use super::poor::LossyLink;
 use super::steady::{self, Pinned, Stream};
 use super::wire;
@@ -69,7 +69,7 @@ struct Overlay {
 impl Overlay {
     /// Starts a node on each of two machines with a wire.
     fn start([one, two]: [Machine; 2], pins: &Pins) -> Result<Self> {
-        let authority = Authority::new()?;
+        let authority = TestCa::new()?;
         let table = place::table(&[wire_address(0), wire_address(1)])?;
         let start = |machine, number| {
             Node::start(machine, &authority, &place::id(number), wire_address(number), pins)
@@ -121,7 +121,7 @@ impl Site {
 
     /// The CPU seconds used so far by this process (both ends of the traffic), by the kernel's packet processing
     /// threads, and by the `wireguard-go` processes.
-    fn processor_time(&self) -> Result<f64> {
+    fn cpu_time(&self) -> Result<f64> {
         let usage = getrusage(UsageWho::RUSAGE_SELF).context("cannot get the CPU time")?;
         let own = (usage.user_time() + usage.system_time()).num_microseconds() as f64 / 1e6;
         let ticks = nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK)?.unwrap_or(100);
@@ -138,9 +138,9 @@ impl Site {
         };
         let _pinned = Pinned::new(data_threads, conditions)?;
         ends.bulk(WARM, conditions)?;
-        let before = self.processor_time()?;
+        let before = self.cpu_time()?;
         let (bytes, took) = ends.bulk(BULK, conditions)?;
-        let spent = self.processor_time()? - before;
+        let spent = self.cpu_time()? - before;
         Ok(Stream {
             mbit: bytes as f64 * 8e-6 / took.as_secs_f64(),
             cpu_s_per_gb: spent / (bytes as f64 / 1e9),

@@ -58,10 +58,10 @@ impl Row {
 /// The rows that this machine can measure.
 pub fn rows() -> Result<Vec<Row>> {
     let mut rows = Vec::new();
-    match two_processors()? {
-        Some(processors) => rows.push(Row::new(
+    match two_cpus()? {
+        Some(cpus) => rows.push(Row::new(
             "pinned",
-            Conditions { processors: Some(processors), ..Conditions::default() },
+            Conditions { cpus: Some(cpus), ..Conditions::default() },
             [
                 ("overlay.pinned.tcp1.vs_vxlan", "one TCP stream / VXLAN's, neighbours on two processors"),
                 ("overlay.pinned.cpu.vs_vxlan", "processor time for a GB / VXLAN's, likewise"),
@@ -102,7 +102,7 @@ pub fn rows() -> Result<Vec<Row>> {
 }
 
 /// The first two CPUs that this process may use.
-fn two_processors() -> Result<Option<[CpuSet; 2]>> {
+fn two_cpus() -> Result<Option<[CpuSet; 2]>> {
     let all = sched_getaffinity(Pid::from_raw(0)).context("cannot get the CPU affinity")?;
     let mut numbers = (0..CpuSet::count()).filter(|number| all.is_set(*number).unwrap_or(false));
     let (Some(first), Some(second)) = (numbers.next(), numbers.next()) else { return Ok(None) };
@@ -123,12 +123,12 @@ impl<'t> Pinned<'t> {
     /// never share one. Does nothing if `conditions` specifies no CPUs.
     pub fn new(threads: &'t [Pid], conditions: &Conditions) -> Result<Self> {
         let all = sched_getaffinity(Pid::from_raw(0)).context("cannot get the CPU affinity")?;
-        let Some([of_sender, of_receiver]) = conditions.processors else {
+        let Some([of_sender, of_receiver]) = conditions.cpus else {
             return Ok(Self { threads: &[], all });
         };
         let pinned = Self { threads, all };
-        for (thread, processor) in threads.iter().zip([of_receiver, of_sender].iter().cycle()) {
-            sched_setaffinity(*thread, processor).context("cannot set a data thread's CPU affinity")?;
+        for (thread, cpu) in threads.iter().zip([of_receiver, of_sender].iter().cycle()) {
+            sched_setaffinity(*thread, cpu).context("cannot set a data thread's CPU affinity")?;
         }
         Ok(pinned)
     }
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn a_data_thread_is_pinned_only_as_long_as_it_is_measured() {
-        let Some(processors) = two_processors().unwrap() else { return };
+        let Some(cpus) = two_cpus().unwrap() else { return };
         let (stop, stopped) = std::sync::mpsc::channel::<()>();
         let (handle, thread) = with_data_thread(|| {
             let builder = std::thread::Builder::new().name(DATA_THREAD.into());
@@ -195,10 +195,10 @@ mod tests {
         })
         .unwrap();
         let before = sched_getaffinity(thread).unwrap();
-        let conditions = Conditions { processors: Some(processors), ..Conditions::default() };
+        let conditions = Conditions { cpus: Some(cpus), ..Conditions::default() };
         let threads = [thread];
         let pinned = Pinned::new(&threads, &conditions).unwrap();
-        assert_eq!(sched_getaffinity(thread).unwrap(), processors[1], "beside the sender's");
+        assert_eq!(sched_getaffinity(thread).unwrap(), cpus[1], "beside the sender's");
         drop(pinned);
         assert_eq!(sched_getaffinity(thread).unwrap(), before);
         drop(stop);

@@ -115,9 +115,9 @@ impl End {
         };
         socket.set_read_timeout(Some(WAIT_TIMEOUT))?;
         socket.write_all(format!("set=1\n{lines}\n").as_bytes())?;
-        let mut answer = String::new();
-        BufReader::new(socket).read_line(&mut answer)?;
-        ensure!(answer.trim() == "errno=0", "{PROGRAM} refuses its configuration: {answer:?}");
+        let mut response = String::new();
+        BufReader::new(socket).read_line(&mut response)?;
+        ensure!(response.trim() == "errno=0", "{PROGRAM} refuses its configuration: {response:?}");
         Ok(())
     }
 }

@@ -66,10 +66,10 @@ impl Server {
         tokio::spawn(connection);
         let request = Request::builder().method(method).uri(path).header(HOST, &self.host);
         let request = request.header(ORIGIN, format!("http://{}", self.host)).header(COOKIE, cookie);
-        let answer = sender.send_request(request.body(Full::from(body))?).await;
-        let answer = answer.with_context(|| format!("no response to {path}"))?;
-        ensure!(answer.status().is_success(), "{path} returned {}", answer.status());
-        Ok((sender, answer))
+        let response = sender.send_request(request.body(Full::from(body))?).await;
+        let response = response.with_context(|| format!("no response to {path}"))?;
+        ensure!(response.status().is_success(), "{path} returned {}", response.status());
+        Ok((sender, response))
     }
 }
 

@@ -97,8 +97,8 @@ impl Cluster {
     /// Makes the leader propose from within its own process.
     pub async fn propose(&mut self, writers: usize, window: Window) -> Result<Outcome> {
         let leader = self.leader().await?;
-        let answer = self.order(leader, &Order::Propose { writers, window }).await?;
-        let mut numbers = answer.into_iter();
+        let response = self.order(leader, &Order::Propose { writers, window }).await?;
+        let mut numbers = response.into_iter();
         let mut next = || numbers.next().unwrap_or_default();
         let (done, failed) = (next() as usize, next() as usize);
         let per_second = done as f64 / window.counted.as_secs_f64();
@@ -139,11 +139,11 @@ impl Cluster {
     pub async fn leader(&self) -> Result<usize> {
         for at in 0..self.members.len() {
             let mut status = MaintenanceClient::new(self.channel(at)?);
-            let asked = tokio::time::timeout(Duration::from_secs(5), status.status(StatusRequest {}));
-            let Ok(Ok(answer)) = asked.await else { continue };
-            let answer = answer.into_inner();
-            let me = answer.header.as_ref().map_or(0, |header| header.member_id);
-            if answer.leader != 0 && answer.leader == me {
+            let requested = tokio::time::timeout(Duration::from_secs(5), status.status(StatusRequest {}));
+            let Ok(Ok(response)) = requested.await else { continue };
+            let response = response.into_inner();
+            let me = response.header.as_ref().map_or(0, |header| header.member_id);
+            if response.leader != 0 && response.leader == me {
                 return Ok(at);
             }
         }

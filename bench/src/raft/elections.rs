@@ -36,13 +36,13 @@ pub async fn run(seconds: u64, hogs: usize) -> Result<Vec<Figure>> {
         }
     }
     let spent = started_at.elapsed().as_secs_f64();
-    let processors = std::thread::available_parallelism().map_or(1, usize::from) as f64;
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from) as f64;
     // A tick is a hundredth of a second on every current Linux.
-    let busy = 100.0 - (idle_ticks()?.saturating_sub(idle)) as f64 / (spent * processors);
+    let busy = 100.0 - (idle_ticks()?.saturating_sub(idle)) as f64 / (spent * cpus);
     let (shots, errors) = (writes.shots(), writes.errors());
     drop(writes);
-    for (words, count) in errors {
-        note(&format!("failed {count} times: {words}"));
+    for (message, count) in errors {
+        note(&format!("failed {count} times: {message}"));
     }
     let answered: Samples = shots
         .iter()

@@ -101,8 +101,8 @@ async fn trial(dir: &std::path::Path, found: &mut Found) -> Result<()> {
     tokio::time::sleep(BASELINE_DURATION).await;
     let (shots, errors) = (writes.shots(), writes.errors());
     drop(writes);
-    for (words, count) in errors {
-        note(&format!("failed {count} times: {words}"));
+    for (message, count) in errors {
+        note(&format!("failed {count} times: {message}"));
     }
 
     let now = settled(&mut cluster, 4).await?;

@@ -134,8 +134,8 @@ impl MemberArgs {
         }
         let mut lines = BufReader::new(tokio::io::stdin()).lines();
         while let Some(line) = lines.next_line().await? {
-            let answer = obey(line.parse()?, &log, &view).await?;
-            let words: Vec<String> = answer.iter().map(f64::to_string).collect();
+            let response = obey(line.parse()?, &log, &view).await?;
+            let words: Vec<String> = response.iter().map(f64::to_string).collect();
             let mut out = std::io::stdout().lock();
             writeln!(out, "{}", words.join(" "))?;
             out.flush()?;

@@ -27,7 +27,7 @@ const IN_PROCESS_WRITERS: usize = 256;
 struct Shape {
     act: Act,
     clients: usize,
-    words: &'static str,
+    message: &'static str,
     ratio: &'static str,
     target: &'static str,
     ours: &'static str,
@@ -38,7 +38,7 @@ const SHAPES: [Shape; 4] = [
     Shape {
         act: Act::Write,
         clients: 1,
-        words: "writes, 1 client",
+        message: "writes, 1 client",
         ratio: "raft.write.ratio.c1",
         target: ">=1.2",
         ours: "raft.write.per_s.c1",
@@ -47,7 +47,7 @@ const SHAPES: [Shape; 4] = [
     Shape {
         act: Act::Write,
         clients: 64,
-        words: "writes, 64 clients",
+        message: "writes, 64 clients",
         ratio: "raft.write.ratio.c64",
         target: ">=2.2",
         ours: "raft.write.per_s.c64",
@@ -56,7 +56,7 @@ const SHAPES: [Shape; 4] = [
     Shape {
         act: Act::Write,
         clients: 256,
-        words: "writes, 256 clients",
+        message: "writes, 256 clients",
         ratio: "raft.write.ratio.c256",
         target: ">=2.5",
         ours: "raft.write.per_s.c256",
@@ -65,7 +65,7 @@ const SHAPES: [Shape; 4] = [
     Shape {
         act: Act::Read,
         clients: 64,
-        words: "linearizable reads at the leader, 64 clients",
+        message: "linearizable reads at the leader, 64 clients",
         ratio: "raft.read.ratio.c64",
         target: ">=2.2",
         ours: "raft.read.per_s.c64",
@@ -149,7 +149,7 @@ pub async fn run(rounds: usize) -> Result<Vec<Figure>> {
                 (Some((secure, _)), None) => Some(measure(secure, shape.act, shape.clients).await?),
                 (_, second) => second,
             };
-            tell(round, shape.words, &first, second.as_ref());
+            report(round, shape.message, &first, second.as_ref());
             pair.note(&first, second.as_ref());
         }
         let second = match &theirs {
@@ -157,7 +157,7 @@ pub async fn run(rounds: usize) -> Result<Vec<Figure>> {
             None => None,
         };
         let first = ours.propose(IN_PROCESS_WRITERS, WINDOW).await?;
-        tell(
+        report(
             round,
             "writes, 256 writers within the leader beside etcd in the clear",
             &first,
@@ -172,7 +172,7 @@ async fn measure(cluster: &Cluster, act: Act, clients: usize) -> Result<Outcome>
     load::over(&cluster.channels(clients).await?, act, clients, WINDOW).await
 }
 
-fn tell(round: usize, words: &str, ours: &Outcome, theirs: Option<&Outcome>) {
+fn report(round: usize, message: &str, ours: &Outcome, theirs: Option<&Outcome>) {
     let one = |outcome: &Outcome| {
         let failed = match outcome.failed {
             0 => String::new(),
@@ -182,14 +182,15 @@ fn tell(round: usize, words: &str, ours: &Outcome, theirs: Option<&Outcome>) {
         format!("{per_second:.0}/s (p50 {p50_ms:.2} ms, p99 {p99_ms:.2} ms{failed})")
     };
     let theirs = theirs.map_or_else(|| "not measured".into(), one);
-    note(&format!("round {round}, {words}: rswarm {}, etcd {theirs}", one(ours)));
+    note(&format!("round {round}, {message}: rswarm {}, etcd {theirs}", one(ours)));
 }
 
 fn figures(pairs: &[Pair], within: &Pair) -> Vec<Figure> {
-    let median = |goal, words, samples: &Samples, unit| Figure::new(goal, words, Of::Median, samples, unit);
+    let median =
+        |goal, message, samples: &Samples, unit| Figure::new(goal, message, Of::Median, samples, unit);
     let mut figures = Vec::new();
     for (shape, pair) in SHAPES.iter().zip(pairs) {
-        let ratio = median(shape.ratio, shape.words, &pair.ratio, "x");
+        let ratio = median(shape.ratio, shape.message, &pair.ratio, "x");
         figures.extend(ratio.map(|figure| figure.target(shape.target)));
         figures.extend(median(shape.ours, "rswarm", &pair.ours, "/s"));
         figures.extend(median(shape.theirs, "etcd", &pair.theirs, "/s"));

@@ -33,9 +33,9 @@ struct Case {
 /// each have a dedicated CPU share, like separate machines; a fast registry, and nodes that share all CPUs.
 pub async fn run(site: &Site, trials: usize) -> Result<Vec<Figure>> {
     let registry = Registry::open(site)?;
-    let processors = u32::try_from(available_parallelism()?.get())?;
+    let cpus = u32::try_from(available_parallelism()?.get())?;
     // One of six equal parts: five for the nodes, and one for the registry.
-    let part = processors * 100 / (u32::from(NODES) + 1);
+    let part = cpus * 100 / (u32::from(NODES) + 1);
     let cases =
         [("100 Mbit/s", Some(LINE), None), ("own processors", None, Some(part)), ("shared", None, None)];
     let mut measured = [(); 3].map(|()| Case::default());
@@ -45,7 +45,7 @@ pub async fn run(site: &Site, trials: usize) -> Result<Vec<Figure>> {
             registry.limit(*line);
             for node in site.names() {
                 let part = *part;
-                site.with(node, move |lab, node| lab.set_processor(node, part)).await?;
+                site.with(node, move |lab, node| lab.set_cpu(node, part)).await?;
             }
             let one = pull(site, &registry, &site.names()[..1]).await?;
             let all = pull(site, &registry, site.names()).await?;

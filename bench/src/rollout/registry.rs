@@ -121,13 +121,13 @@ impl Storage {
 async fn listen(listener: tokio::net::TcpListener, shelves: Arc<Mutex<Storage>>) {
     while let Ok((stream, _)) = listener.accept().await {
         let shelves = shelves.clone();
-        let answer = hyper::service::service_fn(move |request| {
+        let response = hyper::service::service_fn(move |request| {
             let answered = answer(&request, &shelves);
             async { Ok::<_, Infallible>(answered) }
         });
         // A node closes the connection when it has enough.
         tokio::spawn(
-            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), answer),
+            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), response),
         );
     }
 }

@@ -100,7 +100,7 @@ fn lab_up(base: &str, name: &str) -> Result<()> {
         daemon_command: Some(vec!["sleep".into(), "1000".into()]),
         ..Options::new(std::env::current_exe()?)
     };
-    let mut lab = Lab::up_with(&options, &mut |_, words| println!("{words}"), &AtomicBool::new(false))?;
+    let mut lab = Lab::up_with(&options, &mut |_, message| println!("{message}"), &AtomicBool::new(false))?;
     lab.keep();
     Ok(())
 }

@@ -22,8 +22,8 @@ pub fn clock_jump(scene: &mut Scene<'_>) -> Result<()> {
     let (site, before, nodes) = (scene.site, wanted(scene)?, scene.site.nodes()?.len());
     let term = site.account(&scene.manager()?)?.term;
     let (mut given_up, mut first) = (0, None);
-    for (ahead, words) in [(JUMP, "forward"), (-JUMP, "back")] {
-        let since = scene.harm(&format!("the clocks of {} jump 45 minutes {words}", wrong.join(" and ")));
+    for (ahead, message) in [(JUMP, "forward"), (-JUMP, "back")] {
+        let since = scene.harm(&format!("the clocks of {} jump 45 minutes {message}", wrong.join(" and ")));
         first = first.or(Some(since));
         for node in &wrong {
             site.lab()?.set_clock(node, ahead)?;
@@ -34,11 +34,11 @@ pub fn clock_jump(scene: &mut Scene<'_>) -> Result<()> {
             }
             thread::sleep(Duration::from_millis(200));
         }
-        let told =
+        let report =
             site.act(&scene.manager()?, &["network", "doctor"]).unwrap_or_else(|error| format!("{error:#}"));
         scene.expect(
-            told.contains("its clock is"),
-            format!("no clock skew was detected: the fault was not injected: {told}"),
+            report.contains("its clock is"),
+            format!("no clock skew was detected: the fault was not injected: {report}"),
         );
         // The restarted daemon must reconnect despite the clock skew, and rediscover its containers.
         let worker = &wrong[1];
@@ -97,8 +97,8 @@ fn renewed(scene: &Scene<'_>, before: &BTreeMap<String, String>) -> Result<BTree
     Ok(now)
 }
 
-fn set_all(scene: &mut Scene<'_>, ahead: i64, words: &str) -> Result<()> {
-    scene.harm(&format!("all clocks are set to {words}"));
+fn set_all(scene: &mut Scene<'_>, ahead: i64, message: &str) -> Result<()> {
+    scene.harm(&format!("all clocks are set to {message}"));
     scene.site.nodes()?.iter().try_for_each(|node| scene.site.lab()?.set_clock(node, ahead))
 }
 

@@ -39,17 +39,17 @@ pub fn container_oom(scene: &mut Scene<'_>) -> Result<()> {
     // The container is killed, so no response is expected.
     let _ = load::get_path(address, PORT, "/burn?mem=256m");
     let (site, askable) = (scene.site, scene.askable.clone());
-    let mut told = String::new();
+    let mut report = String::new();
     scene.site.until("the task is OOM-killed", Duration::from_secs(20), || {
         let tasks = site.tasks(&askable, NAME)?;
         let failed = tasks.iter().find(|task| task.current_state.starts_with("Failed"));
-        told.clone_from(&failed.context("no task has failed")?.error);
+        report.clone_from(&failed.context("no task has failed")?.error);
         Ok(())
     })?;
-    let says = told.to_lowercase();
+    let says = report.to_lowercase();
     scene.expect(
         says.contains("memory") || says.contains("oom"),
-        format!("the task's error does not state the cause: {told}"),
+        format!("the task's error does not state the cause: {report}"),
     );
     scene.site.until("the service responds again", Duration::from_secs(40), || {
         load::get(address, PORT).map(drop)
@@ -79,12 +79,12 @@ pub fn fork_bomb(scene: &mut Scene<'_>) -> Result<()> {
     const WANTED: u64 = 20_000;
     let address = serve(scene, "drill-bomb", PORT, &[])?;
     let since = scene.harm("a container starts a fork bomb");
-    let answer = load::get_path(address, PORT, &format!("/threads?count={WANTED}"))?;
-    let started: u64 = answer
+    let response = load::get_path(address, PORT, &format!("/threads?count={WANTED}"))?;
+    let started: u64 = response
         .lines()
         .rev()
         .find_map(|line| line.strip_prefix("threads: ")?.trim().parse().ok())
-        .with_context(|| format!("the response has no thread count: {answer}"))?;
+        .with_context(|| format!("the response has no thread count: {response}"))?;
     scene.expect(started > 100, format!("only {started} threads started: the fault was not injected"));
     scene.measure("threads", started as f64, "count", Some(2_000.0), Some((WANTED - 1) as f64));
     // The threads keep running, and everything else must still work.
@@ -107,7 +107,7 @@ pub fn log_flood(scene: &mut Scene<'_>) -> Result<()> {
     scene.site.act(&manager, &[&words[..], &["--print-every", "100ms"]].concat())?;
     let (site, askable) = (scene.site, scene.askable.clone());
     let heard = || -> Result<Vec<(u64, u64)>> {
-        Ok(lines_of(&site.ask_any(&askable, &["service", "logs", QUIET_SERVICE])?))
+        Ok(lines_of(&site.run_on_any(&askable, &["service", "logs", QUIET_SERVICE])?))
     };
     scene.site.until("the neighboring task logs output", LONG, || {
         ensure!(heard()?.len() >= 5, "too few lines");
@@ -121,8 +121,8 @@ pub fn log_flood(scene: &mut Scene<'_>) -> Result<()> {
     let (mut most, mut silent) = (0, 0);
     scene.site.until("the log flood finishes", Duration::from_secs(120), || {
         most = most.max(size_of(&state).saturating_sub(before));
-        let answer = load::get_path(address, PORT, "/shouted").inspect_err(|_| silent += 1)?;
-        ensure!(answer.ends_with("done\n"), "the container is still writing");
+        let response = load::get_path(address, PORT, "/shouted").inspect_err(|_| silent += 1)?;
+        ensure!(response.ends_with("done\n"), "the container is still writing");
         Ok(())
     })?;
     let took = scene.now() - since;
@@ -177,17 +177,17 @@ pub fn registry_down(scene: &mut Scene<'_>) -> Result<()> {
     let manager = scene.manager()?;
     let since = scene.harm("an image is pulled from a registry that is down");
     let words = ["service", "create", "--detach", "--name", "drill-missing", IMAGE];
-    let asked = scene.site.caller(&manager)?.call(&words, LONG)?;
-    let (site, askable, mut told) = (scene.site, scene.askable.clone(), asked.stderr.clone());
-    if asked.code == 0 {
+    let requested = scene.site.caller(&manager)?.call(&words, LONG)?;
+    let (site, askable, mut report) = (scene.site, scene.askable.clone(), requested.stderr.clone());
+    if requested.code == 0 {
         scene.site.until("the tasks report the missing image", LONG, || {
             let tasks = site.tasks(&askable, "drill-missing")?;
             let why = tasks.iter().find(|task| !task.error.is_empty()).context("no task reports an error")?;
-            told.clone_from(&why.error);
+            report.clone_from(&why.error);
             Ok(())
         })?;
     }
-    scene.expect(told.contains("127.0.0.1:5999"), format!("the missing image is not named: {told}"));
+    scene.expect(report.contains("127.0.0.1:5999"), format!("the missing image is not named: {report}"));
     serve(scene, "drill-present", 8094, &[])?;
     scene.note("local images still start");
     scene.failures(since, 0.0, 1.0);

@@ -65,10 +65,10 @@ pub(super) fn new_versions(site: Site<'_>, managers: &[String], troubled: &str) 
         with_file(site, file.text, |path| create(site, managers, kind, name, &[kind, "create", name, path]))?;
     }
     let place = format!("node.hostname!={troubled}");
-    let told = format!("source={SECRET},on-change=signal=HUP");
+    let report = format!("source={SECRET},on-change=signal=HUP");
     let words =
         ["service", "create", "--detach", "--name", SERVICE, "--replicas", "2", "--constraint", &place];
-    let files = ["--config", CONFIG, "--secret", &told, "--update-monitor", "300ms", "rswarm/demo"];
+    let files = ["--config", CONFIG, "--secret", &report, "--update-monitor", "300ms", "rswarm/demo"];
     create(site, managers, "service", SERVICE, &[&words[..], &files].concat())?;
     have(site, managers, &[old_config, old_secret])?;
 
@@ -108,7 +108,7 @@ pub(super) fn stack(site: Site<'_>, managers: &[String]) -> Result<()> {
 /// stack's latest release, if any, must be the rollback to the first.
 pub(super) fn hold(site: Site<'_>, managers: &[String], files: &[File]) -> Result<()> {
     if files.iter().any(|file| file.service == DEPLOYED[0].service) {
-        let releases = site.ask_any(managers, &["stack", "history", "--format", "{{.Origin}}", STACK])?;
+        let releases = site.run_on_any(managers, &["stack", "history", "--format", "{{.Origin}}", STACK])?;
         ensure!(releases.lines().next() == Some("release 1"), "the releases come from {releases:?}");
     }
     site.until("each node has only the secrets and configs of its tasks", LONG, || {
@@ -194,12 +194,12 @@ fn retry_command(
 ) -> Result<()> {
     let mut turn = managers.iter().cycle();
     site.until(&format!("`rswarm {}` succeeds", words.join(" ")), LONG, || {
-        let answer = site.act(turn.next().context("there is no manager")?, words);
-        if answer.is_err() && is_done() { Ok(()) } else { answer.map(drop) }
+        let response = site.act(turn.next().context("there is no manager")?, words);
+        if response.is_err() && is_done() { Ok(()) } else { response.map(drop) }
     })
 }
 
 fn is_listed(site: Site<'_>, managers: &[String], kind: &str, name: &str) -> Result<bool> {
-    let listed = site.ask_any(managers, &[kind, "ls", "--format", "{{.Name}}"])?;
+    let listed = site.run_on_any(managers, &[kind, "ls", "--format", "{{.Name}}"])?;
     Ok(listed.lines().any(|line| line == name))
 }

@@ -36,9 +36,9 @@ pub fn disk_full(scene: &mut Scene<'_>) -> Result<()> {
     let took = scene.now() - since;
     scene.note(&format!("new leader after {took:.1?}"));
     scene.writable(since, 3_000.0, 15_000.0)?;
-    let (told, tells) = (site.ask(&manager, &["status"])?, site.ask(&leader, &["status"])?);
+    let (report, tells) = (site.ask(&manager, &["status"])?, site.ask(&leader, &["status"])?);
     scene.expect(
-        told.contains(&leader) && told.contains("no room"),
+        report.contains(&leader) && report.contains("no room"),
         format!("the status on {manager} does not report the full disk of {leader}"),
     );
     scene.expect(tells.contains("no room for its log"), format!("{leader} does not report its full disk"));
@@ -103,13 +103,13 @@ pub fn disk_corrupt(scene: &mut Scene<'_>) -> Result<()> {
     scene.site.lab()?.start(&node)?;
     // The manager may fail to start, or may not need the corrupt part; either way the others keep running.
     let site = scene.site;
-    let told = scene.site.until(&format!("{node} reports its corrupt log"), LONG, || {
+    let report = scene.site.until(&format!("{node} reports its corrupt log"), LONG, || {
         let output = fs::read(&log).with_context(|| format!("cannot read {}", log.display()))?;
         let output = String::from_utf8_lossy(output.get(said_before..).unwrap_or_default()).into_owned();
         ensure!(output.contains("corrupt"), "it has not logged the corruption");
         Ok(())
     });
-    if let Err(error) = told {
+    if let Err(error) = report {
         scene.expect(false, format!("{error:#}"));
     }
     let mut refuses = false;

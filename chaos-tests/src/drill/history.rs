@@ -146,13 +146,13 @@ impl History {
         let account = self.account();
         let mut wrong = Vec::new();
         for read in &account.reads {
-            for (number, Name { name, asked, acknowledged }) in account.names.iter().enumerate() {
-                match (read.found.contains(number), asked) {
+            for (number, Name { name, asked: requested, acknowledged }) in account.names.iter().enumerate() {
+                match (read.found.contains(number), requested) {
                     (false, _) if acknowledged.is_some_and(|at| at < read.begun) => {
                         wrong.push(format!("a read misses {name}, acknowledged before it"));
                     }
                     (true, None) => wrong.push(format!("a read holds {name}, which nobody asked for")),
-                    (true, Some(asked)) if *asked > read.ended => {
+                    (true, Some(requested)) if *requested > read.ended => {
                         wrong.push(format!("a read holds {name} before it was asked for"));
                     }
                     _ => {}
@@ -195,7 +195,7 @@ mod tests {
         history.read(|| Ok(set(&["a", "b"]))).unwrap();
         assert!(history.violations().is_empty());
         history.read(|| Ok(set(&["a"]))).unwrap();
-        assert!(history.violations().iter().any(|words| words.contains("misses b")));
+        assert!(history.violations().iter().any(|message| message.contains("misses b")));
     }
 
     #[test]

@@ -97,12 +97,12 @@ fn section(report: &Report, html: &mut String) {
             html,
             "<tr{class}><td class=\"n\">{:.2} s</td><td>{}</td></tr>",
             mark.at_ms as f64 / 1e3,
-            escaped(&mark.words)
+            escaped(&mark.message)
         );
     }
     html.push_str("</table>\n");
-    for (words, count) in &report.errors {
-        let _ = writeln!(html, "<p>{count} requests failed: {}</p>", escaped(words));
+    for (message, count) in &report.errors {
+        let _ = writeln!(html, "<p>{count} requests failed: {}</p>", escaped(message));
     }
 }
 
@@ -166,11 +166,11 @@ fn chart(title: &str, series: &[Series], marks: &[Mark], end: u64, html: &mut St
     let _ = write!(html, "</div>\n<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" width=\"100%\" role=\"img\">");
     for share in [0.0, 0.5, 1.0] {
         let (value, at) = (top * share, y(top * share));
-        let shown = if top < 10.0 { format!("{value:.1}") } else { format!("{value:.0}") };
+        let rendered = if top < 10.0 { format!("{value:.1}") } else { format!("{value:.0}") };
         let _ = write!(
             html,
             "<line x1=\"{MARGIN_LEFT}\" x2=\"{}\" y1=\"{at:.1}\" y2=\"{at:.1}\" stroke=\"#e2e8f0\"/>\
-             <text x=\"{}\" y=\"{:.1}\" font-size=\"11\" text-anchor=\"end\" fill=\"#64748b\">{shown}</text>",
+             <text x=\"{}\" y=\"{:.1}\" font-size=\"11\" text-anchor=\"end\" fill=\"#64748b\">{rendered}</text>",
             WIDTH - 8.0,
             MARGIN_LEFT - 6.0,
             at + 4.0
@@ -191,7 +191,7 @@ fn chart(title: &str, series: &[Series], marks: &[Mark], end: u64, html: &mut St
             "<line x1=\"{at:.1}\" x2=\"{at:.1}\" y1=\"6\" y2=\"{}\" stroke=\"#dc2626\" stroke-dasharray=\"4 3\">\
              <title>{}</title></line>",
             HEIGHT - 18.0,
-            escaped(&mark.words)
+            escaped(&mark.message)
         );
     }
     for (number, (name, points)) in series.iter().enumerate() {
@@ -225,7 +225,7 @@ mod tests {
             rounds: 1,
             machine: "this one".into(),
             lines: Vec::new(),
-            timeline: vec![Mark { at_ms: 1500, words: "harm".into(), harm: true }],
+            timeline: vec![Mark { at_ms: 1500, message: "harm".into(), harm: true }],
             samples: vec![Sample { at_ms: 100, term: 3, tasks: [("n1".to_owned(), 2)].into() }],
             requests: [("write", vec![(10, 4.5, true), (1600, 900.0, false)])].into(),
             errors: Default::default(),

@@ -21,7 +21,7 @@ pub fn join_storm(scene: &mut Scene<'_>) -> Result<()> {
         // A node that has not joined cannot leave.
         let _ = site.act(name, &["leave", "--force"]);
         scene.site.until(&format!("{name} is removed from the cluster"), LONG, || {
-            let known = site.ask_any(&askable, &["node", "ls", "--format", "{{.Hostname}}"])?;
+            let known = site.run_on_any(&askable, &["node", "ls", "--format", "{{.Hostname}}"])?;
             if known.lines().any(|node| node == name) {
                 site.act(&askable[0], &["node", "rm", "--force", name])?;
             }

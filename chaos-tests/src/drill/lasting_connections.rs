@@ -121,8 +121,8 @@ impl Connection {
         };
         while goes_on() {
             stream.write_all(b"GET / HTTP/1.1\r\nHost: drill\r\n\r\n").context("cannot send the request")?;
-            let Some(answer) = answer(&mut stream, goes_on)? else { return Ok(()) };
-            let name = answer.lines().find_map(|line| line.strip_prefix("task: "));
+            let Some(response) = answer(&mut stream, goes_on)? else { return Ok(()) };
+            let name = response.lines().find_map(|line| line.strip_prefix("task: "));
             let name = name.context("the response does not name its task")?;
             let known = task.get_or_insert_with(|| name.to_owned());
             ensure!(known == name, "{name} answers in its place");

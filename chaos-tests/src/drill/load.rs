@@ -96,10 +96,10 @@ impl Account {
     /// Records a request, with the reason if it failed.
     pub fn note(&self, shot: Shot, why: Option<&str>) {
         held(&self.shots).push(shot);
-        if let Some(words) = why {
+        if let Some(message) = why {
             let mut errors = held(&self.errors);
-            if errors.len() < ERRORS_MAX || errors.contains_key(words) {
-                *errors.entry(words.to_owned()).or_default() += 1;
+            if errors.len() < ERRORS_MAX || errors.contains_key(message) {
+                *errors.entry(message.to_owned()).or_default() += 1;
             }
         }
     }
@@ -138,11 +138,11 @@ impl Stream {
                 while !account.is_closed() {
                     let started_at = Instant::now();
                     let open = account.open(started_at - zero);
-                    let answer = request(open.key.1);
+                    let response = request(open.key.1);
                     let took = started_at.elapsed();
                     let shot =
-                        Shot { at: started_at - zero, took, ok: answer.is_ok(), opened: None, port: 0 };
-                    account.note(shot, answer.err().map(|error| format!("{error:#}")).as_deref());
+                        Shot { at: started_at - zero, took, ok: response.is_ok(), opened: None, port: 0 };
+                    account.note(shot, response.err().map(|error| format!("{error:#}")).as_deref());
                     drop(open);
                     thread::sleep(pace.saturating_sub(took));
                 }
@@ -225,14 +225,14 @@ pub fn get_path(address: IpAddr, port: u16, path: &str) -> Result<String> {
     stream.set_write_timeout(Some(REQUEST))?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: drill\r\nConnection: close\r\n\r\n")
         .context("cannot ask")?;
-    let mut answer = String::new();
-    stream.take(1 << 20).read_to_string(&mut answer).context("cannot read the response")?;
+    let mut response = String::new();
+    stream.take(1 << 20).read_to_string(&mut response).context("cannot read the response")?;
     ensure!(
-        answer.starts_with("HTTP/1.1 200"),
+        response.starts_with("HTTP/1.1 200"),
         "unexpected response: {}",
-        answer.lines().next().unwrap_or("nothing")
+        response.lines().next().unwrap_or("nothing")
     );
-    Ok(answer)
+    Ok(response)
 }
 
 /// The longest time from `since` on in which nothing succeeded.

@@ -134,11 +134,11 @@ pub fn leader_and_worker_power_off(scene: &mut Scene<'_>) -> Result<()> {
 
 /// Whether a manager acknowledges a write within four seconds.
 fn acknowledges(scene: &Scene<'_>, node: &str) -> bool {
-    let words =
+    let message =
         ["service", "create", "--detach", "--name", "drill-cut-off", "--replicas", "0", "rswarm/demo"];
     let caller = scene.site.caller(node);
-    let asked = caller.and_then(|caller| caller.call(&words, Duration::from_secs(4) * scene.site.pace));
-    asked.and_then(|ran| ran.ok()).is_ok()
+    let requested = caller.and_then(|caller| caller.call(&message, Duration::from_secs(4) * scene.site.pace));
+    requested.and_then(|ran| ran.ok()).is_ok()
 }
 
 /// Cuts off a manager and a worker.
@@ -296,10 +296,10 @@ pub fn quorum_loss(scene: &mut Scene<'_>) -> Result<()> {
 }
 
 /// Stops and restarts each daemon in turn.
-fn each_daemon(scene: &mut Scene<'_>, words: &str, end: fn(&Scene<'_>, &str) -> Result<()>) -> Result<()> {
+fn each_daemon(scene: &mut Scene<'_>, message: &str, end: fn(&Scene<'_>, &str) -> Result<()>) -> Result<()> {
     let mut slowest = Duration::ZERO;
     for node in scene.site.nodes()? {
-        scene.harm(&format!("the daemon of {node} {words}"));
+        scene.harm(&format!("the daemon of {node} {message}"));
         end(scene, &node)?;
         scene.site.lab()?.daemon_start(&node)?;
         let started_at = Instant::now();

@@ -109,7 +109,7 @@ pub fn chance(seed: u64, turn: u64) -> u64 {
 
 impl Drill {
     /// Runs the drill on a healthy cluster. The fault is injected and repaired `rounds` times under the same load,
-    /// or fewer if that takes longer than five minutes; the report has the count. `tell` receives progress
+    /// or fewer if that takes longer than five minutes; the report has the count. `report` receives progress
     /// messages. `stop` interrupts the drill, which still cleans up.
     ///
     /// Errors are in the report: a drill that could not be carried out has failed.
@@ -119,8 +119,8 @@ impl Drill {
         seed: u64,
         rounds: u32,
         stop: &AtomicBool,
-        tell: &mut dyn FnMut(Duration, &str),
+        report: &mut dyn FnMut(Duration, &str),
     ) -> Report {
-        phases::run(self, ground, seed, rounds, stop, tell)
+        phases::run(self, ground, seed, rounds, stop, report)
     }
 }

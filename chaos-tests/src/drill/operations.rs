@@ -85,7 +85,7 @@ fn course(scene: &mut Scene<'_>) -> Result<()> {
             let troubled = match fault {
                 Some(fault) => {
                     thread::sleep(before);
-                    scene.harm(&format!("{victim} {}", fault.words()));
+                    scene.harm(&format!("{victim} {}", fault.message()));
                     let befallen = fault.inject(scene, &victim);
                     thread::sleep(lasting);
                     scene.note(&format!("{victim} has recovered"));
@@ -199,7 +199,7 @@ impl Operation {
                 insist(&["node", "update", "--availability", "drain", node])?;
                 site.until(&format!("{node} is drained"), LONG, || {
                     let words = ["node", "ps", node, "--filter", "desired-state=running", "-q"];
-                    let left = site.ask_any(managers, &words)?;
+                    let left = site.run_on_any(managers, &words)?;
                     ensure!(left.trim().is_empty(), "it has {} tasks", left.lines().count());
                     Ok(())
                 })?;
@@ -234,7 +234,7 @@ fn is_ready(site: Site<'_>, managers: &[String], node: &str) -> Result<()> {
     site.until(&format!("{node} is ready"), LONG, || {
         ensure!(!manages || site.account(node)?.leader.is_some(), "it knows no leader");
         let words = ["node", "ls", "--filter", "status=ready", "--format", "{{.Hostname}}"];
-        let ready = site.ask_any(managers, &words)?;
+        let ready = site.run_on_any(managers, &words)?;
         ensure!(ready.lines().any(|name| name == node), "ready nodes: {ready:?}");
         Ok(())
     })
@@ -243,7 +243,7 @@ fn is_ready(site: Site<'_>, managers: &[String], node: &str) -> Result<()> {
 /// Waits until a node is a Raft voter, or is not, according to `wanted`.
 fn votes(site: Site<'_>, managers: &[String], node: &str, wanted: bool) -> Result<()> {
     site.until(&format!("{node} {}", if wanted { "is a voter" } else { "is not a voter" }), LONG, || {
-        let printed = site.ask_any(managers, &["status", "--format", "json"])?;
+        let printed = site.run_on_any(managers, &["status", "--format", "json"])?;
         let status: serde_json::Value = serde_json::from_str(&printed).context("status is not JSON")?;
         let all = status["Managers"].as_array().cloned().unwrap_or_default();
         let votes = all.iter().any(|manager| manager["Hostname"] == node && manager["Voter"] == true);
@@ -270,7 +270,7 @@ fn guest(site: Site<'_>, managers: &[String]) -> Result<()> {
     let visited = visited.and_then(|()| is_ready(site, managers, name));
     let gone = site.act(name, &["leave", "--force"]).map(drop).and_then(|()| {
         site.until(&format!("{name} is removed from the cluster"), LONG, || {
-            let known = site.ask_any(managers, &["node", "ls", "--format", "{{.Hostname}}"])?;
+            let known = site.run_on_any(managers, &["node", "ls", "--format", "{{.Hostname}}"])?;
             if known.lines().any(|node| node == name) {
                 site.act(&managers[0], &["node", "rm", "--force", name])?;
             }

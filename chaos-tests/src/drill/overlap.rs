@@ -34,7 +34,7 @@ impl Fault {
         Self::WrongClock,
     ];
 
-    pub(super) fn words(self) -> &'static str {
+    pub(super) fn message(self) -> &'static str {
         match self {
             Self::DaemonKilled => "loses its daemon",
             Self::PowerOff => "loses power",
@@ -92,7 +92,7 @@ pub fn overlapping_faults(scene: &mut Scene<'_>) -> Result<()> {
     let (mut silent, mut harmed) = (0, 0);
     for node in &victims {
         let fault = Fault::ALL[scene.chance(Fault::ALL.len())];
-        scene.harm(&format!("{node} {}", fault.words()));
+        scene.harm(&format!("{node} {}", fault.message()));
         fault.inject(scene, node)?;
         harmed += usize::from(managers.contains(node));
         silent += usize::from(fault.silences() && managers.contains(node));

@@ -73,7 +73,7 @@ pub struct Scene<'a> {
     commit: String,
     machine: String,
     zero: Instant,
-    tell: &'a mut dyn FnMut(Duration, &str),
+    report: &'a mut dyn FnMut(Duration, &str),
     timeline: Vec<Mark>,
     lines: Vec<Line>,
     wrong: Vec<String>,
@@ -105,7 +105,7 @@ pub(super) fn run(
     seed: u64,
     rounds: u32,
     stop: &AtomicBool,
-    tell: &mut dyn FnMut(Duration, &str),
+    report: &mut dyn FnMut(Duration, &str),
 ) -> Report {
     // A missing lab is noticed at the first request.
     let (pace, machine) = match ground {
@@ -125,7 +125,7 @@ pub(super) fn run(
         commit: result::commit(),
         machine,
         zero: Instant::now(),
-        tell,
+        report,
         timeline: Vec::new(),
         lines: Vec::new(),
         wrong: Vec::new(),
@@ -253,7 +253,7 @@ impl Scene<'_> {
     fn find_probe(&self) -> Result<()> {
         let (site, node) = (self.site, &self.steady[0]);
         let (name, place) = (format!("{PROBE}{node}"), format!("node.hostname=={node}"));
-        let there = site.ask_any(&self.askable, &["service", "ls", "--format", "{{.Name}}"])?;
+        let there = site.run_on_any(&self.askable, &["service", "ls", "--format", "{{.Name}}"])?;
         if there.lines().all(|line| line != name) {
             let words = ["service", "create", "--detach", "--name", &name, "--constraint", &place];
             let rest = ["--network", NETWORK, "rswarm/demo"];
@@ -378,7 +378,8 @@ impl Scene<'_> {
 
     /// Checks that no write is lost, no task runs twice, and nothing has leaked.
     fn judge(&mut self) -> Result<()> {
-        let last = written(&self.site.ask_any(&self.askable, &["service", "ls", "--format", "{{.Name}}"])?)?;
+        let last =
+            written(&self.site.run_on_any(&self.askable, &["service", "ls", "--format", "{{.Name}}"])?)?;
         let lost = self.history.lost(&last);
         let (acknowledged, reads) = self.history.counts();
         self.measure("writes_acknowledged", acknowledged as f64, "count", None, None);
@@ -389,7 +390,7 @@ impl Scene<'_> {
         if let Some(first) = violations.into_iter().next() {
             self.wrong.push(first);
         }
-        let listed = self.site.ask_any(&self.askable, &["service", "ls", "--format", "{{.Name}}"])?;
+        let listed = self.site.run_on_any(&self.askable, &["service", "ls", "--format", "{{.Name}}"])?;
         let (site, askable) = (self.site, self.askable.clone());
         let services: Vec<&str> = listed.lines().filter(|name| !name.starts_with(WRITES)).collect();
         let left = site.until("no orphaned containers remain", Duration::from_secs(20), || {
@@ -442,7 +443,7 @@ impl Scene<'_> {
         let mut errors = BTreeMap::new();
         for (name, stream) in &streams {
             errors.extend(
-                stream.errors().into_iter().map(|(words, count)| (format!("{name}: {words}"), count)),
+                stream.errors().into_iter().map(|(message, count)| (format!("{name}: {message}"), count)),
             );
         }
         Report {
@@ -468,20 +469,20 @@ impl Scene<'_> {
     }
 
     /// Records an event.
-    pub fn note(&mut self, words: &str) {
-        self.mark(words, false);
+    pub fn note(&mut self, message: &str) {
+        self.mark(message, false);
     }
 
     /// Records that a fault is injected now, and returns the time.
-    pub fn harm(&mut self, words: &str) -> Duration {
-        self.mark(words, true);
+    pub fn harm(&mut self, message: &str) -> Duration {
+        self.mark(message, true);
         self.now()
     }
 
-    fn mark(&mut self, words: &str, harm: bool) {
+    fn mark(&mut self, message: &str, harm: bool) {
         let now = self.now();
-        (self.tell)(now, words);
-        self.timeline.push(Mark { at_ms: millis(now), words: words.to_owned(), harm });
+        (self.report)(now, message);
+        self.timeline.push(Mark { at_ms: millis(now), message: message.to_owned(), harm });
     }
 
     /// Records a result, with the value that it should not exceed, and the value above which the drill has
@@ -517,9 +518,9 @@ impl Scene<'_> {
     }
 
     /// Records a failure if `holds` is false.
-    pub fn expect(&mut self, holds: bool, words: impl Into<String>) {
+    pub fn expect(&mut self, holds: bool, message: impl Into<String>) {
         if !holds {
-            self.wrong.push(words.into());
+            self.wrong.push(message.into());
         }
     }
 

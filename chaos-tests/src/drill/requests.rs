@@ -125,7 +125,7 @@ async fn one(zero: Instant, target: SocketAddr, time_limit: Duration, account: &
     let at = zero.elapsed();
     let _open = account.open(at);
     let (mut opened, mut port) = (None, 0);
-    let answer = async {
+    let response = async {
         let mut stream =
             TcpStream::connect(target).await.map_err(describe_error).context("cannot connect")?;
         port = stream.local_addr()?.port();
@@ -135,10 +135,10 @@ async fn one(zero: Instant, target: SocketAddr, time_limit: Duration, account: &
             .await
             .map_err(describe_error)
             .context("cannot ask")?;
-        let mut answer = Vec::new();
-        let read = stream.take(RESPONSE_MAX).read_to_end(&mut answer).await;
+        let mut response = Vec::new();
+        let read = stream.take(RESPONSE_MAX).read_to_end(&mut response).await;
         read.map_err(describe_error).context("cannot read the response")?;
-        let first = answer.split(|byte| *byte == b'\r').next().unwrap_or_default();
+        let first = response.split(|byte| *byte == b'\r').next().unwrap_or_default();
         ensure!(
             first.starts_with(b"HTTP/1.1 200"),
             "unexpected response: {:?}",
@@ -146,12 +146,12 @@ async fn one(zero: Instant, target: SocketAddr, time_limit: Duration, account: &
         );
         anyhow::Ok(())
     };
-    let answer = match timeout(time_limit, answer).await {
-        Ok(answer) => answer.map_err(|error| format!("{error:#}")),
+    let response = match timeout(time_limit, response).await {
+        Ok(response) => response.map_err(|error| format!("{error:#}")),
         Err(_) => Err(format!("no response within {} s", time_limit.as_secs())),
     };
     let took = zero.elapsed() - at;
-    let why = answer.err().map(|why| if opened.is_some() { why } else { format!("not connected: {why}") });
+    let why = response.err().map(|why| if opened.is_some() { why } else { format!("not connected: {why}") });
     account.note(Shot { at, took, ok: why.is_none(), opened, port }, why.as_deref());
 }
 

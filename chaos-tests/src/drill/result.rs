@@ -36,7 +36,8 @@ pub struct Mark {
     /// When, in milliseconds.
     pub at_ms: u64,
     /// Its description.
-    pub words: String,
+    #[serde(rename = "words")]
+    pub message: String,
     /// Whether this is the fault injection, which charts mark.
     pub harm: bool,
 }
@@ -185,8 +186,8 @@ impl fmt::Display for Report {
                 (None, _) => writeln!(f)?,
             }
         }
-        for (words, count) in &self.errors {
-            writeln!(f, "  {count} requests failed: {words}")?;
+        for (message, count) in &self.errors {
+            writeln!(f, "  {count} requests failed: {message}")?;
         }
         if let Verdict::Failed(reasons) = &self.verdict {
             for reason in reasons {
@@ -199,13 +200,13 @@ impl fmt::Display for Report {
 
 /// This machine, its load before the drill, and the kind of this build: measured times depend on all of these.
 pub fn machine() -> String {
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let kernel = nix::sys::utsname::uname().map(|names| names.release().to_string_lossy().into_owned());
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let load: f64 = load.split(' ').next().and_then(|load| load.parse().ok()).unwrap_or(0.0);
-    let busy = if load < processors as f64 { "not busy before" } else { "busy with other things" };
+    let busy = if load < cpus as f64 { "not busy before" } else { "busy with other things" };
     let build = if cfg!(debug_assertions) { "debug build" } else { "release build" };
-    format!("{processors} processors, Linux {}, {busy}, {build}", kernel.unwrap_or_default())
+    format!("{cpus} processors, Linux {}, {busy}, {build}", kernel.unwrap_or_default())
 }
 
 /// Like [`machine`], plus the lab's backend if its nodes do not run this binary on the host kernel.

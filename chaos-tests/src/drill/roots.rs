@@ -62,8 +62,8 @@ pub fn ca_rotation(scene: &mut Scene<'_>) -> Result<()> {
     })?;
     let last = root_of(scene, &manager)?;
     scene.site.until("all nodes have the newest root certificate", LONG, || {
-        let shown = site.identities("ca_pem")?;
-        ensure!(shown.values().all(|root| *root == last), "not all of {:?}", shown.keys());
+        let rendered = site.identities("ca_pem")?;
+        ensure!(rendered.values().all(|root| *root == last), "not all of {:?}", rendered.keys());
         Ok(())
     })?;
     site.whole(LONG)?;
@@ -78,7 +78,7 @@ fn root_of(scene: &Scene<'_>, manager: &str) -> Result<String> {
 /// The nodes that a rotation waits for; none if there is no rotation.
 fn awaited(scene: &Scene<'_>, manager: &str) -> Result<Vec<String>> {
     let printed = scene.site.ask(manager, &["ca", "--format", "json"])?;
-    let told: Value = serde_json::from_str(&printed).context("not JSON")?;
-    let names = told["RootRotation"]["Awaited"].as_array().cloned().unwrap_or_default();
+    let report: Value = serde_json::from_str(&printed).context("not JSON")?;
+    let names = report["RootRotation"]["Awaited"].as_array().cloned().unwrap_or_default();
     Ok(names.iter().filter_map(|node| node["Hostname"].as_str().map(str::to_owned)).collect())
 }

@@ -65,9 +65,9 @@ impl Trials {
     /// If it is neither.
     pub fn read(&mut self, json: &str) -> Result<()> {
         if json.trim_start().starts_with('[') {
-            let told: Vec<ReportFields> =
+            let report: Vec<ReportFields> =
                 serde_json::from_str(json).context("this is no report of drills")?;
-            told.into_iter().for_each(|told| self.count(told));
+            report.into_iter().for_each(|report| self.count(report));
             return Ok(());
         }
         let lines = json.lines().filter(|line| !line.trim().is_empty()).map(serde_json::from_str);
@@ -121,14 +121,14 @@ impl Trials {
         format!("{}\n|{}\n{rows}", TABLES[at], "---|".repeat(columns))
     }
 
-    fn count(&mut self, told: ReportFields) {
-        let drilled = self.drills.entry(told.drill).or_default();
-        drilled.promise = told.promise;
+    fn count(&mut self, report: ReportFields) {
+        let drilled = self.drills.entry(report.drill).or_default();
+        drilled.promise = report.promise;
         // A drill that failed before injecting its fault still counts as a trial.
-        drilled.trials += told.rounds.max(1);
-        drilled.failed += usize::from(told.verdict != Verdict::Passed);
-        self.machines.insert(told.machine);
-        for line in told.lines {
+        drilled.trials += report.rounds.max(1);
+        drilled.failed += usize::from(report.verdict != Verdict::Passed);
+        self.machines.insert(report.machine);
+        for line in report.lines {
             self.commits.insert(line.commit);
             drilled.seeds.insert(line.seed);
             drilled.results.entry(line.goal).or_default().add(line.value, &line.unit, line.target);

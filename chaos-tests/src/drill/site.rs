@@ -145,11 +145,11 @@ impl Site<'_> {
     }
 
     /// Queries the daemons of these nodes in order until one responds.
-    pub fn ask_any(&self, nodes: &[String], words: &[&str]) -> Result<String> {
+    pub fn run_on_any(&self, nodes: &[String], words: &[&str]) -> Result<String> {
         let mut why = None;
         for node in nodes {
             match self.ask(node, words) {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(error) => why = Some(error),
             }
         }
@@ -203,7 +203,8 @@ impl Site<'_> {
 
     /// The tasks of a service.
     pub fn tasks(&self, nodes: &[String], service: &str) -> Result<Vec<Task>> {
-        let printed = self.ask_any(nodes, &["service", "ps", service, "--no-trunc", "--format", "json"])?;
+        let printed =
+            self.run_on_any(nodes, &["service", "ps", service, "--no-trunc", "--format", "json"])?;
         printed
             .lines()
             .map(|line| serde_json::from_str(line).with_context(|| format!("not JSON: {line}")))
@@ -227,7 +228,7 @@ impl Site<'_> {
     pub fn is_not_updated(&self, nodes: &[String], service: &str, bound: Duration) -> Result<()> {
         self.until(&format!("the update of {service} is over"), bound, || {
             let words = ["service", "inspect", service, "--format", "{{json .UpdateStatus}}"];
-            let status = self.ask_any(nodes, &words)?;
+            let status = self.run_on_any(nodes, &words)?;
             ensure!(
                 !["\"updating\"", "\"rollback_started\""].iter().any(|state| status.contains(state)),
                 "{status}"

@@ -95,7 +95,7 @@ pub fn complete(scene: &mut Scene<'_>, order: &str) -> Result<()> {
     let (site, askable) = (scene.site, scene.askable.clone());
     let mut ended = None;
     scene.site.until(&format!("the update, {order}, is completed"), UPDATE_TIMEOUT, || {
-        let printed = site.ask_any(&askable, &["service", "inspect", SERVICE])?;
+        let printed = site.run_on_any(&askable, &["service", "inspect", SERVICE])?;
         let inspected: Value = serde_json::from_str(&printed).context("inspect is not JSON")?;
         let status = &inspected[0]["UpdateStatus"];
         match status["State"].as_str() {

@@ -6,7 +6,7 @@ use rswarm_control::{PayloadId, State, assignment};
 use std::collections::BTreeSet;
 
 fn files(spec: &TaskSpec) -> impl Iterator<Item = PayloadId> {
-    let profiles = spec.containers.iter().map(|container| &container.profile);
+    let profiles = spec.containers.iter().map(|container| &container.options);
     profiles.flat_map(|profile| profile.secrets.iter().chain(&profile.configs)).map(|file| file.payload)
 }
 
@@ -55,11 +55,11 @@ pub(super) fn delivered(state: &State) -> Finding {
     for node in state.nodes() {
         let live = state.tasks_on(node.id).filter(|task| task.is_live());
         let mut needed: BTreeSet<PayloadId> = live.flat_map(|task| files(&task.spec)).collect();
-        let told = assignment::of(state, node.id);
-        needed.extend(told.tasks.values().filter_map(|task| task.credential));
+        let report = assignment::of(state, node.id);
+        needed.extend(report.tasks.values().filter_map(|task| task.credential));
         needed.extend(certificates.iter().filter(|_| has_gateway(node)));
-        if told.payloads != needed {
-            return fail(format!("{} needs {needed:?} and is told {:?}", node.hostname, told.payloads));
+        if report.payloads != needed {
+            return fail(format!("{} needs {needed:?} and is told {:?}", node.hostname, report.payloads));
         }
     }
     Ok(())

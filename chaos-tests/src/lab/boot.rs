@@ -205,12 +205,12 @@ impl Lab {
         progress: Progress<'_>,
         interrupted: &AtomicBool,
     ) -> Result<()> {
-        let (told, output) = mpsc::channel();
+        let (report, output) = mpsc::channel();
         let is_debian = record.backend.is_debian();
         let timeout = if is_debian { vm::debian::TIMEOUT } else { vm::BOOT_TIMEOUT };
         let end = Instant::now() + timeout;
         for name in names {
-            let (init, name, told) = (running(record.node(name)?)?, name.clone(), told.clone());
+            let (init, name, report) = (running(record.node(name)?)?, name.clone(), report.clone());
             let lab = Self { name: self.name.clone(), directory: self.directory.clone(), owned: false };
             // This thread is not joined: it ends with the machine.
             thread::spawn(move || {
@@ -218,10 +218,10 @@ impl Lab {
                     true => Ok(format!("{booted}; systemd is {}", vm::debian::finish_boot(&lab, &name)?)),
                     false => Ok(booted),
                 });
-                let _ = told.send((name, booted));
+                let _ = report.send((name, booted));
             });
         }
-        drop(told);
+        drop(report);
         let mut left = names.len();
         while left > 0 {
             ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");

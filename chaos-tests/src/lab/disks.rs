@@ -59,12 +59,12 @@ impl Lab {
                 order(init, &format!("throttle {writes}"))?;
                 order(init, if disk == Disk::Failing { "disk fails" } else { "disk works" })?;
                 let (ballast, note) = (format!("{}/{BALLAST}", vm::inside::DISK_POINT), own.join(BALLAST));
-                let ask = |words: &[&str]| self.node(name).rswarm(&[&[FILL, &ballast], words].concat())?.ok();
+                let request = |words: &[&str]| self.node(name).rswarm(&[&[FILL, &ballast], words].concat())?.ok();
                 if disk == Disk::Full {
                     File::create(&note).with_context(|| format!("cannot write {}", note.display()))?;
-                    ask(&[])?;
+                    request(&[])?;
                 } else if note.exists() {
-                    ask(&["gone"])?;
+                    request(&["gone"])?;
                     empty(&note)?;
                 }
                 return Ok(());

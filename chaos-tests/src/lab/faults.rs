@@ -20,7 +20,7 @@ use super::{
 };
 
 /// The lowest CPU limit of a node, in percent of one CPU: the kernel's minimum quota is 1 ms.
-pub const PROCESSOR_MIN: u32 = 5;
+pub const CPU_MIN: u32 = 5;
 
 impl Lab {
     /// Powers a node off: its link goes down, then all its processes are killed at once. Only its disk remains.
@@ -62,10 +62,10 @@ impl Lab {
     /// node off.
     ///
     /// # Errors
-    /// If the node is off, if the limit is less than [`PROCESSOR_MIN`], or if no cgroup here can enforce it.
-    pub fn set_processor(&self, name: &str, percent: Option<u32>) -> Result<()> {
-        if percent.is_some_and(|percent| percent < PROCESSOR_MIN) {
-            bail!("the CPU limit must be at least {PROCESSOR_MIN}%; use `rswarm lab pause` to freeze a node");
+    /// If the node is off, if the limit is less than [`CPU_MIN`], or if no cgroup here can enforce it.
+    pub fn set_cpu(&self, name: &str, percent: Option<u32>) -> Result<()> {
+        if percent.is_some_and(|percent| percent < CPU_MIN) {
+            bail!("the CPU limit must be at least {CPU_MIN}%; use `rswarm lab pause` to freeze a node");
         }
         self.change(|record| {
             running(record.node(name)?)?;

@@ -81,18 +81,18 @@ impl Lab {
         let token = self.run(&first, &["join-token", role, "-q"])?;
         for some in names.chunks(at_once) {
             ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
-            let (told, output) = mpsc::channel();
+            let (report, output) = mpsc::channel();
             thread::scope(|scope| {
                 for name in some {
-                    let (told, token, meeting_point) = (told.clone(), token.trim(), &meeting_point);
+                    let (report, token, meeting_point) = (report.clone(), token.trim(), &meeting_point);
                     scope.spawn(move || {
                         let started_at = Instant::now();
                         let joined = self.run(name, &["join", "--token", token, meeting_point]);
                         // The receiver is gone only when another node has failed.
-                        let _ = told.send((*name, joined.map(|_| seconds(started_at))));
+                        let _ = report.send((*name, joined.map(|_| seconds(started_at))));
                     });
                 }
-                drop(told);
+                drop(report);
                 let mut all = Ok(());
                 for (name, joined) in output {
                     match joined.and_then(|took| Ok((self.node(name).address()?, took))) {

@@ -304,7 +304,7 @@ impl Machine {
         stream.set_write_timeout(Some(Duration::from_secs(1)))?;
         let mut order = String::new();
         BufReader::new((&stream).take(100)).read_line(&mut order)?;
-        let answer = match order.trim() {
+        let response = match order.trim() {
             "start" => match self.start() {
                 Ok(()) => self.describe(),
                 Err(error) => format!("error: {error:#}"),
@@ -336,7 +336,7 @@ impl Machine {
             },
             other => format!("error: unknown command: {other}"),
         };
-        writeln!(&stream, "{answer}")?;
+        writeln!(&stream, "{response}")?;
         Ok(())
     }
 

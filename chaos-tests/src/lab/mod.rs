@@ -43,7 +43,7 @@ use nix::fcntl::Flock;
 pub use archive::saved_name;
 use cgroup::Groups;
 pub use disks::{DISK_MIN, Disk};
-pub use faults::PROCESSOR_MIN;
+pub use faults::CPU_MIN;
 pub use links::{Carried, Link, Shaper};
 pub use machine::dispatch;
 pub use node::{Caller, Node, Ran};

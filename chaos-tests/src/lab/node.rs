@@ -234,7 +234,7 @@ const OUTPUT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Reads a pipe to EOF in chunks, on a separate thread.
 fn drain(pipe: Option<impl Read + Send + 'static>) -> mpsc::Receiver<Vec<u8>> {
-    let (pieces, receiver) = mpsc::channel();
+    let (chunks, receiver) = mpsc::channel();
     thread::spawn(move || {
         let mut pipe = pipe.into_iter().map(|pipe| pipe.take(OUTPUT_MAX)).next();
         while let Some(pipe) = &mut pipe {
@@ -244,7 +244,7 @@ fn drain(pipe: Option<impl Read + Send + 'static>) -> mpsc::Receiver<Vec<u8>> {
                 Ok(0) | Err(_) => return,
                 Ok(length) => {
                     chunk.truncate(length);
-                    if pieces.send(chunk).is_err() {
+                    if chunks.send(chunk).is_err() {
                         return;
                     }
                 }
@@ -254,10 +254,10 @@ fn drain(pipe: Option<impl Read + Send + 'static>) -> mpsc::Receiver<Vec<u8>> {
     receiver
 }
 
-fn collect(pieces: &mpsc::Receiver<Vec<u8>>) -> String {
+fn collect(chunks: &mpsc::Receiver<Vec<u8>>) -> String {
     let end = Instant::now() + OUTPUT_TIMEOUT;
     let mut bytes = Vec::new();
-    while let Ok(chunk) = pieces.recv_timeout(end.saturating_duration_since(Instant::now())) {
+    while let Ok(chunk) = chunks.recv_timeout(end.saturating_duration_since(Instant::now())) {
         bytes.extend(chunk);
     }
     String::from_utf8_lossy(&bytes).into_owned()

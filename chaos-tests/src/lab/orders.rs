@@ -67,20 +67,20 @@ pub(super) fn order(init: Process, order: &str) -> Result<String> {
 /// Like [`order`], with a custom timeout.
 pub(super) fn order_within(init: Process, order: &str, bound: Duration) -> Result<String> {
     let path = format!("/proc/{}/root{}", init.pid, machine::ORDERS);
-    let ask = || -> Result<String> {
+    let request = || -> Result<String> {
         let stream = UnixStream::connect(&path)?;
         stream.set_read_timeout(Some(bound))?;
         writeln!(&stream, "{order}")?;
-        let mut answer = String::new();
-        BufReader::new((&stream).take(10_000)).read_line(&mut answer)?;
-        Ok(answer.trim().to_string())
+        let mut response = String::new();
+        BufReader::new((&stream).take(10_000)).read_line(&mut response)?;
+        Ok(response.trim().to_string())
     };
-    let answer =
-        ask().with_context(|| format!("cannot communicate with the node's init process ({})", init.pid))?;
+    let response = request()
+        .with_context(|| format!("cannot communicate with the node's init process ({})", init.pid))?;
     ensure!(init.is_alive(), "the node powered off");
-    match answer.strip_prefix("error: ") {
+    match response.strip_prefix("error: ") {
         Some(error) => Err(anyhow!("{error}")),
-        None => Ok(answer),
+        None => Ok(response),
     }
 }
 

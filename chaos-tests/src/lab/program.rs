@@ -23,8 +23,8 @@ pub(super) fn has_gateway(program: &Path) -> bool {
     let file = |path: &Path| fs::metadata(path).map(|file| (file.dev(), file.ino())).ok();
     let Some(wanted) = file(program) else { return false };
     let is_gateway = |process: PathBuf| {
-        let words = fs::read(process.join("cmdline")).unwrap_or_default();
-        words.split(|byte| *byte == 0).nth(1) == Some(b"serve-http".as_slice())
+        let message = fs::read(process.join("cmdline")).unwrap_or_default();
+        message.split(|byte| *byte == 0).nth(1) == Some(b"serve-http".as_slice())
             && file(&process.join("exe")) == Some(wanted)
     };
     fs::read_dir("/proc").into_iter().flatten().flatten().any(|process| is_gateway(process.path()))

@@ -177,9 +177,9 @@ impl Lab {
         let mut found = BTreeMap::new();
         for node in record.nodes.iter().filter(|node| node.init.is_some_and(Process::is_alive)) {
             let printed = self.node(&node.name).rswarm(&[CONTAINERS])?.ok()?;
-            let told: BTreeMap<String, i32> = serde_json::from_str(&printed)
+            let report: BTreeMap<String, i32> = serde_json::from_str(&printed)
                 .with_context(|| format!("cannot parse the container list of {}: {printed}", node.name))?;
-            found.extend(told);
+            found.extend(report);
         }
         Ok(found)
     }

@@ -92,7 +92,7 @@ pub(super) fn run(
 
 /// The arguments for KVM or CPU emulation. Emulated CPUs share one thread, which is 10% slower: with a thread each,
 /// QEMU 7.2 sometimes left one of two CPUs asleep forever while the other waited for it.
-pub(crate) fn processor(accelerated: bool) -> [&'static str; 4] {
+pub(crate) fn cpu(accelerated: bool) -> [&'static str; 4] {
     if accelerated {
         ["-accel", "kvm", "-cpu", "host"]
     } else {
@@ -162,7 +162,7 @@ fn emulator(machine: &Machine, image: &Path, accelerated: bool) -> Command {
     }
     command
         .args(["-nodefaults", "-no-user-config", "-no-reboot", "-display", "none", "-serial", "stdio"])
-        .args(processor(accelerated))
+        .args(cpu(accelerated))
         .args(["-m", &machine.memory_mib.to_string(), "-smp", &machine.cpus.to_string()])
         .args(["-append", &format!("console=ttyS0 panic=-1 quiet {}", parameters(accelerated))])
         .arg("-kernel")

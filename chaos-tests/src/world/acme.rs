@@ -5,7 +5,7 @@
 use super::rng::Rng;
 use rswarm_control::State;
 use rswarm_control::certificates::{HOST_ORDERS_MAX, OrderError};
-use rswarm_control::model::{ChallengeAnswer, Content};
+use rswarm_control::model::{ChallengeResponse, Content};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
@@ -20,7 +20,7 @@ const FAULT_PERCENT: u64 = 20;
 
 /// A simulated CA. All times are true simulation times, in milliseconds.
 #[derive(Default)]
-pub(super) struct Authority {
+pub(super) struct AcmeServer {
     rng: Rng,
     /// Counts orders, keys and certificates.
     number: u64,
@@ -60,7 +60,7 @@ pub(super) struct Certificate {
     pub valid: Range<u64>,
 }
 
-impl Authority {
+impl AcmeServer {
     pub(super) fn new(rng: Rng) -> Self {
         Self { rng, ..Self::default() }
     }
@@ -92,7 +92,7 @@ impl Authority {
             return Ok(url);
         }
         let pause = Some(Duration::from_millis(self.closed_until - now));
-        Err(OrderError { words: "too many orders".into(), pause, for_all: true, ..OrderError::default() })
+        Err(OrderError { message: "too many orders".into(), pause, for_all: true, ..OrderError::default() })
     }
 
     /// The limit that the orders for a host exceed, if they exceed one.
@@ -121,7 +121,10 @@ impl Authority {
     pub(super) fn check(&mut self, url: &str, gateways: &[bool], calm: bool) -> Result<(), OrderError> {
         let host = self.order(url)?.host.clone();
         if self.should_fail(&host, calm) {
-            return Err(OrderError { words: "the authority takes too long".into(), ..OrderError::default() });
+            return Err(OrderError {
+                message: "the authority takes too long".into(),
+                ..OrderError::default()
+            });
         }
         let found = self.rng.pick(gateways).unwrap_or(false);
         let order = self.order(url)?;
@@ -171,8 +174,8 @@ impl Authority {
     }
 }
 
-fn refused(words: &str) -> OrderError {
-    OrderError { words: words.to_owned(), is_final: true, ..OrderError::default() }
+fn refused(message: &str) -> OrderError {
+    OrderError { message: message.to_owned(), is_final: true, ..OrderError::default() }
 }
 
 /// Whether these bytes are a certificate with its key, or the key for one. Nobody uses them as a file.
@@ -181,9 +184,9 @@ pub(super) fn is_secret(bytes: &[u8]) -> bool {
 }
 
 /// The challenge response that the CA expects.
-pub(super) fn answer(host: &str, url: &str, by_tls: bool) -> ChallengeAnswer {
+pub(super) fn answer(host: &str, url: &str, by_tls: bool) -> ChallengeResponse {
     let (token, text) = (format!("{url}/{by_tls}"), format!("answer for {url}"));
-    ChallengeAnswer { host: host.to_owned(), token, text, by_tls }
+    ChallengeResponse { host: host.to_owned(), token, text, by_tls }
 }
 
 /// The text that stands for the certificate in a secret.

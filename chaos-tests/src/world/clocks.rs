@@ -67,7 +67,7 @@ impl World {
         let can_go_back = clock.is_right && replica.state.level() >= level::CLOCK;
         let is_right: &dyn Fn() -> bool = &|| can_go_back;
         let just_started = (now - clock.up_since < JUST_STARTED).then_some(is_right);
-        let last = clock.told.map(|(then, told)| (Duration::from_millis(now - then), told));
+        let last = clock.told.map(|(then, report)| (Duration::from_millis(now - then), report));
         let time = monotonic::time_us(last, Timestamp(wall), seen, just_started);
         clock.told = Some((now, time));
         Reading::Steady(Timestamp(time / 1_000))
@@ -102,10 +102,10 @@ impl World {
         let (up_since, power) = (self.now, self.machines[m].outages);
         self.machines[m].clock = Clock { up_since, is_right: self.quiet, told: None };
         let Some(rng) = self.clocks.as_mut().filter(|_| !self.quiet) else { return };
-        let (offset, answer) = (wrong(rng), rng.between(3_000, 60_000));
+        let (offset, response) = (wrong(rng), rng.between(3_000, 60_000));
         self.note(|| format!("m{m} starts with a clock that is {} h ahead", offset / HOUR));
         self.machines[m].clock_offset = offset;
-        self.after(answer, Event::TimeServer { m, power });
+        self.after(response, Event::TimeServer { m, power });
     }
 
     /// Corrects a machine's clock by NTP, unless it was powered off since the request.

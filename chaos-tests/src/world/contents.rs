@@ -64,7 +64,7 @@ impl World {
                 _ => {}
             }
         }
-        let profile = &mut Arc::make_mut(&mut spec.task).containers[0].profile;
+        let profile = &mut Arc::make_mut(&mut spec.task).containers[0].options;
         (profile.secrets, profile.configs) = (secrets, configs);
     }
 

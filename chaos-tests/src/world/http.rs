@@ -2,7 +2,7 @@
 //! in eight includes them, with a separate random generator so that other runs are unaffected. In a quarter of
 //! those, the user also has a DNS provider token and a wildcard route.
 
-use super::acme::{Authority, Certificate};
+use super::acme::{AcmeServer, Certificate};
 use super::orders::secret_of;
 use super::rng::Rng;
 use super::{Event, Options, Planted, World};
@@ -29,7 +29,7 @@ const IMPORTED: (u64, u64) = (10, 90);
 /// The CA, and the random generator for the user's changes.
 pub(super) struct Http {
     rng: Rng,
-    pub authority: Authority,
+    pub acme_server: AcmeServer,
     /// Whether the cluster can use the DNS-01 challenge.
     has_records: bool,
 }
@@ -42,8 +42,8 @@ impl Http {
             Some(planted) => matches!(planted, Planted::OrdersAnew | Planted::IgnoresPauses),
         };
         let mut rng = Rng::new(seed ^ 0x0443_0080);
-        let authority = Authority::new(Rng::new(rng.next()));
-        is_here.then_some(Self { rng, authority, has_records: seed % 32 == 21 })
+        let acme_server = AcmeServer::new(Rng::new(rng.next()));
+        is_here.then_some(Self { rng, acme_server, has_records: seed % 32 == 21 })
     }
 }
 
@@ -123,7 +123,7 @@ impl World {
         let (age, life) = IMPORTED;
         let from = (self.now / 1_000).saturating_sub(age * 86_400);
         let Some(http) = self.http.as_mut() else { return };
-        let certificate = http.authority.certify(host, from, life).to_string();
+        let certificate = http.acme_server.certify(host, from, life).to_string();
         self.request(Request::AddPayload(Opaque(certificate.as_bytes().into())), None);
     }
 

@@ -7,7 +7,7 @@ use super::machine::{Down, Up};
 use super::orders::Step;
 use super::{Event, M, Planted, World};
 use crate::invariants;
-use rswarm_control::admission::{self, Answer, Rejection, Request, Session};
+use rswarm_control::admission::{self, Rejection, Request, RequestResult, Session};
 use rswarm_control::assignment::Assignment;
 use rswarm_control::endpoints::{self, Table};
 use rswarm_control::model::{Description, Desired, Health, NodeStatus, Observed, Role};
@@ -66,7 +66,7 @@ pub(super) enum Ticket {
     Think,
     Pump,
     Open { stream: u64, node: NodeId, tries: u32, epoch: u64 },
-    User { request: u64, answer: Answer },
+    User { request: u64, answer: RequestResult },
     Papers { node: NodeId },
     Order { host: String, next: Option<Step> },
 }
@@ -92,8 +92,8 @@ impl Leadership {
     /// Compensates for a jump in the cluster time since the last reconcile pass, as the daemon does, so that no node
     /// appears unresponsive for the skipped time and no heartbeat lies in the future.
     fn follow_clock(&mut self, now: u64, at: Timestamp, clock: Timestamp) {
-        let (then, told) = self.looked.replace((now, at)).unwrap_or((now, at));
-        let expected = told.after(Duration::from_millis(now - then));
+        let (then, report) = self.looked.replace((now, at)).unwrap_or((now, at));
+        let expected = report.after(Duration::from_millis(now - then));
         if expected.max(clock).is_ahead_of(at) {
             self.heard.set_back(at);
         }
@@ -109,7 +109,7 @@ impl World {
     }
 
     /// Begins to lead, once all entries committed by earlier leaders are applied.
-    pub(super) fn seat(&mut self, m: M) {
+    pub(super) fn member_id(&mut self, m: M) {
         let committed = self.log.entries.len();
         let Some(leadership) = self.machines[m].leadership.as_ref() else { return };
         if leadership.seated || committed < leadership.seat_at {
@@ -321,7 +321,7 @@ impl World {
             Some(Ticket::Open { stream, node, tries, .. }) if stale => self.open(m, stream, node, tries + 1),
             Some(Ticket::Open { stream, node, epoch, .. }) => self.opened(m, stream, node, epoch),
             Some(Ticket::User { request, .. }) if stale => self.after(0, Event::Ask { request }),
-            Some(Ticket::User { request, answer }) => self.answered(request, answer),
+            Some(Ticket::User { request, answer: response }) => self.answered(request, response),
             Some(Ticket::Papers { node }) => self.note_papers(m, node),
             Some(Ticket::Order { host, next }) => self.order_written(m, term, host, next, stale),
         }
@@ -337,7 +337,7 @@ impl World {
         let request = Request::OpenSession(Session { node, hostname, addr, description });
         match admission::admit(&replica.state, &request, at) {
             _ if tries > 16 => self.hang_up(stream),
-            Ok((changes, Answer::Session { epoch })) => {
+            Ok((changes, RequestResult::Session { epoch })) => {
                 self.propose(m, Proposal { changes, at }, Ticket::Open { stream, node, tries, epoch });
             }
             // A leader that was replaced without noticing may not know a node that has joined since: only a
@@ -453,14 +453,14 @@ impl World {
         let reports = std::mem::take(&mut leadership.reports);
         let Some(replica) = self.machines[m].replica.as_ref() else { return };
         let (state, at) = (&replica.state, clock.after(&replica.state));
-        let news = reports.values().filter(|report| is_news(state, report) || twice);
-        let mut news: Vec<Report> = news.cloned().collect();
+        let update = reports.values().filter(|report| is_change(state, report) || twice);
+        let mut update: Vec<Report> = update.cloned().collect();
         if self.options.planted == Some(Planted::RunsTooSoon) {
-            for report in news.iter_mut().filter(|report| report.observed == Observed::Starting) {
+            for report in update.iter_mut().filter(|report| report.observed == Observed::Starting) {
                 (report.observed, report.health) = (Observed::Running, Health::Healthy);
             }
         }
-        let changes: Vec<Change> = news.into_iter().map(Change::Report).collect();
+        let changes: Vec<Change> = update.into_iter().map(Change::Report).collect();
         if changes.is_empty() {
             if let Some(leadership) = self.leadership(m, term) {
                 leadership.pumping = false;
@@ -513,11 +513,11 @@ impl World {
                 served.known = Some(table);
             }
             let mut hold = served.held.clone().unwrap_or_default();
-            let news = hold.update(&state, *node);
+            let update = hold.update(&state, *node);
             match &served.held {
                 None => self.send_down(served.stream, Down::Full(Box::new(hold.clone()))),
-                Some(_) if news.is_empty() => {}
-                Some(_) => self.send_down(served.stream, Down::Difference(Box::new(news))),
+                Some(_) if update.is_empty() => {}
+                Some(_) => self.send_down(served.stream, Down::Difference(Box::new(update))),
             }
             if self.options.planted == Some(Planted::StaleAssignment) {
                 self.repeat_old(served, &hold);
@@ -555,8 +555,8 @@ impl World {
     }
 }
 
-fn is_news(state: &State, report: &Report) -> bool {
-    state.task(report.task).is_some_and(|task| report.is_news(task))
+fn is_change(state: &State, report: &Report) -> bool {
+    state.task(report.task).is_some_and(|task| report.is_change(task))
 }
 
 /// A copy of the state that allows each update one failure more than requested.

@@ -136,13 +136,13 @@ impl World {
             .collect();
         for m in old {
             let knows = self.log.leader.into_iter().chain(self.log.voters.values().copied());
-            let told = knows.into_iter().any(|other| {
+            let report = knows.into_iter().any(|other| {
                 other != m && self.acts(other) && self.reach_each_other(m, other) && {
                     let replica = self.machines[other].replica.as_ref();
                     replica.is_some_and(|replica| replica.leader == self.log.leader)
                 }
             });
-            if told {
+            if report {
                 self.note(|| format!("m{m} learns that it no longer leads"));
                 self.step_down(m);
             }
@@ -259,7 +259,7 @@ impl World {
                 pending.holders.insert(voter);
             }
         }
-        self.seat(m);
+        self.member_id(m);
         if !self.log.tail.is_empty() {
             let delay = self.rng.between(2, 8);
             self.after(delay, Event::Round { m, term });
@@ -287,8 +287,8 @@ impl World {
         let applied = self.log.truth.apply(index, &proposal);
         match &applied {
             Ok(applied) => {
-                let words = proposal.changes.iter().map(brief).collect::<Vec<_>>().join(", ");
-                self.note(|| format!("#{index} {words}"));
+                let message = proposal.changes.iter().map(brief).collect::<Vec<_>>().join(", ");
+                self.note(|| format!("#{index} {message}"));
                 self.account(&before, &proposal, drawn_at, applied);
             }
             Err(stale) => self.note(|| format!("#{index} {stale}")),
@@ -309,12 +309,12 @@ impl World {
         applied: &rswarm_control::Applied,
     ) {
         let touched = affected_nodes::between(before, &self.log.truth);
-        let is_news = !endpoints::between(before, &self.log.truth).is_empty();
+        let is_change = !endpoints::between(before, &self.log.truth).is_empty();
         for node in before.nodes().map(|node| node.id) {
             let held = |state| assignment::of(state, node);
             let known = |state| endpoints::of(state, node);
             if !touched.has(node) && held(before) != held(&self.log.truth)
-                || !is_news && known(before) != known(&self.log.truth)
+                || !is_change && known(before) != known(&self.log.truth)
             {
                 let detail = format!("node {node} does not hear of {:?}", proposal.changes);
                 self.broken.get_or_insert((invariants::TOLD_WHAT_CONCERNS, detail));
@@ -420,16 +420,16 @@ impl World {
         self.log.membership_at = self.now + 500;
         let Some(replica) = self.machines[leader].replica.as_ref() else { return };
         let state = &replica.state;
-        let seat = |(seat, m): (&RaftId, &M)| {
+        let member_id = |(member_id, m): (&RaftId, &M)| {
             let node = self.machines[*m].node.unwrap_or(NodeId(0));
             let addr = state.node(node).map(|node| node.addr.clone()).unwrap_or_default();
-            (*seat, membership::RaftMember { node, addr })
+            (*member_id, membership::RaftMember { node, addr })
         };
-        let voters = self.log.voters.iter().map(seat).collect();
+        let voters = self.log.voters.iter().map(member_id).collect();
         for step in membership::steps(state, &voters) {
             let done = match step {
-                membership::Step::Add(seat, place) => self.give_seat(leader, seat, place.node),
-                membership::Step::Remove(seat) => self.take_seat(leader, seat),
+                membership::Step::Add(member_id, place) => self.give_seat(leader, member_id, place.node),
+                membership::Step::Remove(member_id) => self.take_seat(leader, member_id),
             };
             if done {
                 return;
@@ -438,7 +438,7 @@ impl World {
     }
 
     /// Adds a voter, if its machine can be reached.
-    fn give_seat(&mut self, leader: M, seat: RaftId, node: NodeId) -> bool {
+    fn give_seat(&mut self, leader: M, member_id: RaftId, node: NodeId) -> bool {
         let machine = (0..self.machines.len()).find(|m| self.machines[*m].node == Some(node));
         let is_reached =
             |m: &M| self.acts(*m) && self.reach_each_other(leader, *m) && self.has_wire(leader, *m);
@@ -451,9 +451,9 @@ impl World {
         };
         let state = State::restore(replica.state.snapshot());
         let (applied, same) = (replica.applied, state == replica.state);
-        self.note(|| format!("m{m} takes seat {seat}"));
+        self.note(|| format!("m{m} takes seat {member_id}"));
         self.machines[m].replica = Some(Replica { state, applied, held: applied, leader: Some(leader) });
-        self.log.voters.insert(seat, m);
+        self.log.voters.insert(member_id, m);
         if !same {
             self.fail(invariants::SNAPSHOT_WHOLE, format!("at entry {applied}"));
         }
@@ -461,8 +461,8 @@ impl World {
     }
 
     /// Removes a voter, if the others can continue without it.
-    fn take_seat(&mut self, leader: M, seat: RaftId) -> bool {
-        let Some(m) = self.log.voters.get(&seat).copied() else { return false };
+    fn take_seat(&mut self, leader: M, member_id: RaftId) -> bool {
+        let Some(m) = self.log.voters.get(&member_id).copied() else { return false };
         let left = self.log.voters.len() - 1;
         let reached = self.group(leader).iter().filter(|other| **other != m).count();
         if left == 0 || reached < left / 2 + 1 {
@@ -474,8 +474,8 @@ impl World {
         if self.group(leader).iter().filter(|other| **other != m && holds(other)).count() < left / 2 + 1 {
             return false;
         }
-        self.note(|| format!("m{m} loses seat {seat}"));
-        self.log.voters.remove(&seat);
+        self.note(|| format!("m{m} loses seat {member_id}"));
+        self.log.voters.remove(&member_id);
         if self.machines[m].leadership.is_some() {
             self.step_down(m);
         }

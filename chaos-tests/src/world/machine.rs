@@ -174,7 +174,7 @@ pub(super) enum Done {
     /// With the present versions of the container's files.
     Start(Vec<PayloadId>),
     /// As [`Done::Start`].
-    Retune(Vec<PayloadId>),
+    UpdateInPlace(Vec<PayloadId>),
     Stop(u64),
     Remove,
 }
@@ -654,8 +654,8 @@ impl World {
                     continue;
                 }
                 // Of what can change in a running container, this world simulates only the files.
-                Action::Retune { task, delay } => {
-                    (task.id, ms(delay) + 1, Done::Retune(task.spec.payloads().collect()))
+                Action::UpdateInPlace { task, delay } => {
+                    (task.id, ms(delay) + 1, Done::UpdateInPlace(task.spec.payloads().collect()))
                 }
                 Action::Prepare(task) => {
                     let files: Vec<PayloadId> = task.spec.payloads().collect();
@@ -740,7 +740,7 @@ impl World {
                 Some(_) => over("it has been started before"),
                 None => over("no such container"),
             },
-            Done::Retune(files) => match life {
+            Done::UpdateInPlace(files) => match life {
                 Some(Life::Running) => {
                     self.give_files(m, task, files);
                     Some(Observation::UpdatedInPlace)
@@ -783,8 +783,8 @@ impl World {
             let until = self.uptime(m) + u64::try_from(LEASE_GRACE.as_millis()).unwrap_or(0);
             self.lease(m, task, until);
         }
-        let told = self.rng.between(0, 10);
-        self.after(told, Event::Notice { m, boot, task, seen: started });
+        let report = self.rng.between(0, 10);
+        self.after(report, Event::Notice { m, boot, task, seen: started });
         match image {
             Image::Crash => {
                 let wait = self.rng.between(1, 3_000);

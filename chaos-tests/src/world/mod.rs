@@ -219,9 +219,9 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     let mut world = World::new(seed, options.clone());
     let lived = std::panic::catch_unwind(AssertUnwindSafe(|| world.live()));
     if let Err(panic) = lived {
-        let words = panic.downcast_ref::<String>().cloned();
-        let words = words.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-        world.fail(invariants::NOTHING_PANICS, words.unwrap_or_else(|| "a panic without words".into()));
+        let message = panic.downcast_ref::<String>().cloned();
+        let message = message.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
+        world.fail(invariants::NOTHING_PANICS, message.unwrap_or_else(|| "a panic without words".into()));
     }
     world.outcome()
 }
@@ -600,24 +600,24 @@ impl World {
         let (facts, hopeless) = (self.facts(), self.hopeless());
         let scene =
             Scene { state: &self.log.truth, containers: &facts, excused: &self.excused, hopeless: &hopeless };
-        let unheard = self.machines.iter().enumerate().find(|(_, machine)| {
+        let staleness = self.machines.iter().enumerate().find(|(_, machine)| {
             let node = machine.node.and_then(|node| self.log.truth.node(node));
             machine.power == Power::On
                 && !machine.leaving
                 && node.is_some_and(|node| !matches!(node.status, NodeStatus::Ready | NodeStatus::Left))
         });
-        if let Some((m, _)) = unheard {
+        if let Some((m, _)) = staleness {
             let agent = &self.machines[m].agent;
             return Some((invariants::COMES_TO_REST, format!("m{m} is there and is not heard: {agent}")));
         }
-        if let Some(words) = self.operates() {
-            return Some((invariants::COMES_TO_REST, words));
+        if let Some(message) = self.operates() {
+            return Some((invariants::COMES_TO_REST, message));
         }
-        if let Some(words) = self.misplaced_bytes(&hopeless) {
-            return Some((invariants::FILES_FOLLOW, words));
+        if let Some(message) = self.misplaced_bytes(&hopeless) {
+            return Some((invariants::FILES_FOLLOW, message));
         }
-        if let Some(words) = self.uncertified() {
-            return Some((invariants::HOSTS_ARE_CERTIFIED, words));
+        if let Some(message) = self.uncertified() {
+            return Some((invariants::HOSTS_ARE_CERTIFIED, message));
         }
         if let Some(progress) = root_ca::progress(&self.log.truth) {
             return Some((invariants::COMES_TO_REST, format!("the root is being rotated: {progress:?}")));
@@ -669,8 +669,8 @@ impl World {
                 && since.is_some_and(|since| node.status_since > since)
         };
         if let Some(node) = self.log.truth.nodes().find(back) {
-            let words = format!("{} has come back, and nothing moved to it yet", node.hostname);
-            return Some((invariants::COMES_TO_REST, words));
+            let message = format!("{} has come back, and nothing moved to it yet", node.hostname);
+            return Some((invariants::COMES_TO_REST, message));
         }
         let moves = |service: &&std::sync::Arc<rswarm_control::model::Service>| {
             is_moving(service) && !is_stuck(service) && !hopeless.contains(&service.id)

@@ -7,10 +7,10 @@ use super::leader::Ticket;
 use super::machine::Power;
 use super::{Event, M, Planted, World};
 use crate::invariants::{self, has_gateway};
-use rswarm_control::admission::{self, Answer, ContentSpec, Request};
+use rswarm_control::admission::{self, ContentSpec, Request, RequestResult};
 use rswarm_control::certificates::{self, ChallengeMethod, OrderError};
 use rswarm_control::model::{
-    ACME_LABEL, CERTIFICATE_LABEL, ChallengeAnswer, Content, ContentKind, HostCertificate, Opaque,
+    ACME_LABEL, CERTIFICATE_LABEL, ChallengeResponse, Content, ContentKind, HostCertificate, Opaque,
 };
 use rswarm_control::{Change, ContentId, PayloadId, Proposal, State, Timestamp};
 use std::sync::Arc;
@@ -36,7 +36,7 @@ pub(super) enum Step {
     /// Fetch the challenge for the host.
     Prove { url: String },
     /// Ask the CA to validate the challenge, once the gateways have the response.
-    Check { url: String, answer: ChallengeAnswer, since: u64 },
+    Check { url: String, answer: ChallengeResponse, since: u64 },
     /// Ask the CA to validate the DNS record.
     CheckRecord { url: String },
     /// Fetch the certificate.
@@ -104,8 +104,8 @@ impl World {
         let at = clock.after(&state);
         let taken = self.take_step(&state, at, &host, step);
         let http = self.http.as_ref();
-        if let Some(words) = http.and_then(|http| http.authority.exceeded(&host, self.now)) {
-            self.fail(invariants::AUTHORITY_IS_SPARED, words);
+        if let Some(message) = http.and_then(|http| http.acme_server.exceeded(&host, self.now)) {
+            self.fail(invariants::AUTHORITY_IS_SPARED, message);
         }
         match taken {
             Ok(Taken::Requested(next)) => self.follow(m, term, host, Some(next)),
@@ -114,7 +114,7 @@ impl World {
                 self.propose(m, Proposal { changes, at }, Ticket::Order { host, next });
             }
             Err(failure) => {
-                self.note(|| format!("the order for {host} fails: {}", failure.words));
+                self.note(|| format!("the order for {host} fails: {}", failure.message));
                 self.follow(m, term, host, Some(Step::Fail(failure)));
             }
         }
@@ -135,8 +135,8 @@ impl World {
             Some(
                 Step::Record(_) | Step::Place | Step::Prove { .. } | Step::Check { .. } | Step::Keep { .. },
             ) => {
-                let words = "another leader has changed the order".into();
-                Some(Step::Fail(OrderError { words, ..OrderError::default() }))
+                let message = "another leader has changed the order".into();
+                Some(Step::Fail(OrderError { message, ..OrderError::default() }))
             }
             again => again,
         };
@@ -144,7 +144,7 @@ impl World {
     }
 
     fn follow(&mut self, m: M, term: u64, host: String, next: Option<Step>) {
-        let Some(delay) = self.http.as_mut().map(|http| http.authority.delay()) else { return };
+        let Some(delay) = self.http.as_mut().map(|http| http.acme_server.delay()) else { return };
         let Some(leadership) = self.leadership(m, term) else { return };
         match next {
             None => drop(leadership.orders.remove(&host)),
@@ -163,7 +163,7 @@ impl World {
         step: Step,
     ) -> Result<Taken, OrderError> {
         let gateways = match &step {
-            Step::Check { answer, .. } => self.gateways(answer),
+            Step::Check { answer: response, .. } => self.gateways(response),
             _ => Vec::new(),
         };
         let (now, calm) = (self.now, self.quiet);
@@ -171,56 +171,56 @@ impl World {
         let known = state.certificate(host).map(|known| HostCertificate::clone(known));
         let known = known.unwrap_or_else(|| HostCertificate::new(host));
         let Some(http) = self.http.as_mut() else { return Err(OrderError::default()) };
-        let authority = &mut http.authority;
+        let acme_server = &mut http.acme_server;
         Ok(match step {
             Step::Begin => {
                 let begun = known.order.filter(|order| goes_on && !order.url.is_empty());
                 match begun {
                     Some(begun) => Taken::Requested(Step::Prove { url: begun.url }),
                     None => {
-                        let (changes, key) = add(state, &authority.key(), at)?;
+                        let (changes, key) = add(state, &acme_server.key(), at)?;
                         Taken::Wrote(changes, Some(Step::Record(key)))
                     }
                 }
             }
             Step::Record(key) => Taken::Wrote(vec![known.begin(key, at).change()], Some(Step::Place)),
             Step::Place => {
-                let url = authority.place(host, now, calm)?;
+                let url = acme_server.place(host, now, calm)?;
                 let accepted = known.accept(&url, Vec::new()).change();
                 Taken::Wrote(vec![accepted], Some(Step::Prove { url }))
             }
             Step::Prove { url } => {
-                if authority.is_proven(&url, calm)? {
+                if acme_server.is_proven(&url, calm)? {
                     return Ok(Taken::Requested(Step::Fetch { url }));
                 }
                 let by_tls = match certificates::challenge_method(state, host) {
                     Some(ChallengeMethod::Dns(_)) => {
-                        authority.write_record(&url);
+                        acme_server.write_record(&url);
                         return Ok(Taken::Requested(Step::CheckRecord { url }));
                     }
                     Some(proof) => proof == ChallengeMethod::Tls,
                     None => {
-                        let words = "nobody writes records for this domain".into();
-                        return Err(OrderError { words, ..OrderError::default() });
+                        let message = "nobody writes records for this domain".into();
+                        return Err(OrderError { message, ..OrderError::default() });
                     }
                 };
-                let answer = acme::answer(host, &url, by_tls);
-                let accepted = known.accept(&url, vec![answer.clone()]).change();
-                Taken::Wrote(vec![accepted], Some(Step::Check { url, answer, since: now }))
+                let response = acme::answer(host, &url, by_tls);
+                let accepted = known.accept(&url, vec![response.clone()]).change();
+                Taken::Wrote(vec![accepted], Some(Step::Check { url, answer: response, since: now }))
             }
-            Step::Check { url, answer, since } => {
+            Step::Check { url, answer: response, since } => {
                 if now < since + PROPAGATION_TIMEOUT && gateways.contains(&false) {
-                    return Ok(Taken::Requested(Step::Check { url, answer, since }));
+                    return Ok(Taken::Requested(Step::Check { url, answer: response, since }));
                 }
-                authority.check(&url, &gateways, calm)?;
+                acme_server.check(&url, &gateways, calm)?;
                 Taken::Requested(Step::Fetch { url })
             }
             Step::CheckRecord { url } => {
-                authority.check_record(&url, calm)?;
+                acme_server.check_record(&url, calm)?;
                 Taken::Requested(Step::Fetch { url })
             }
             Step::Fetch { url } => {
-                let certificate = authority.issue(&url, now)?;
+                let certificate = acme_server.issue(&url, now)?;
                 let (changes, payload) = add(state, &certificate.to_string(), at)?;
                 Taken::Wrote(changes, Some(Step::Store { payload, certificate }))
             }
@@ -251,7 +251,7 @@ impl World {
     }
 
     /// For each gateway that the CA may contact, whether it has the challenge response.
-    fn gateways(&self, answer: &ChallengeAnswer) -> Vec<bool> {
+    fn gateways(&self, response: &ChallengeResponse) -> Vec<bool> {
         let answers = self.machines.iter().filter_map(|machine| {
             let node = self.log.truth.node(machine.node?).filter(|node| has_gateway(node));
             let is_asked = machine.power == Power::On
@@ -259,7 +259,8 @@ impl World {
                 // After faults stop, every gateway receives the challenge response in time.
                 && (!self.quiet || machine.agent.has_session());
             let table = machine.agent.table.as_ref();
-            node.filter(|_| is_asked).map(|_| table.is_some_and(|table| table.answers.contains(answer)))
+            node.filter(|_| is_asked)
+                .map(|_| table.is_some_and(|table| table.challenge_responses.contains(response)))
         });
         answers.collect()
     }
@@ -275,16 +276,22 @@ fn imported(state: &State) -> Vec<(String, Step)> {
     state.contents().filter_map(of).collect()
 }
 
-fn admit(state: &State, request: &Request, at: Timestamp) -> Result<(Vec<Change>, Answer), OrderError> {
-    let refused =
-        |refused: admission::Rejection| OrderError { words: refused.to_string(), ..OrderError::default() };
-    admission::admit(state, request, at).map_err(refused)
+fn admit(
+    state: &State,
+    request: &Request,
+    at: Timestamp,
+) -> Result<(Vec<Change>, RequestResult), OrderError> {
+    let rejected = |rejected: admission::Rejection| OrderError {
+        message: rejected.to_string(),
+        ..OrderError::default()
+    };
+    admission::admit(state, request, at).map_err(rejected)
 }
 
 fn add(state: &State, text: &str, at: Timestamp) -> Result<(Vec<Change>, PayloadId), OrderError> {
     match admit(state, &Request::AddPayload(Opaque(text.as_bytes().into())), at)? {
-        (changes, Answer::Payload(payload)) => Ok((changes, payload)),
-        _ => Err(OrderError { words: "no bytes were added".into(), ..OrderError::default() }),
+        (changes, RequestResult::Payload(payload)) => Ok((changes, payload)),
+        _ => Err(OrderError { message: "no bytes were added".into(), ..OrderError::default() }),
     }
 }
 
@@ -309,8 +316,8 @@ fn store(
         None => Request::CreateContent(secret_of(&known.host, payload)),
     };
     match admit(state, &request, at)? {
-        (changes, Answer::Content(secret)) => Ok((changes, secret)),
-        _ => Err(OrderError { words: "nothing was stored".into(), ..OrderError::default() }),
+        (changes, RequestResult::Content(secret)) => Ok((changes, secret)),
+        _ => Err(OrderError { message: "nothing was stored".into(), ..OrderError::default() }),
     }
 }
 

@@ -4,7 +4,9 @@ use super::World;
 use super::rng::Rng;
 use rswarm_control::Timestamp;
 use rswarm_control::admission::{NodeUpdate, Request};
-use rswarm_control::model::{Affinity, AffinityRule, Filling, Preference, Taint, TaskSpec, Toleration};
+use rswarm_control::model::{
+    Affinity, AffinityRule, PlacementStrategy, Preference, Taint, TaskSpec, Toleration,
+};
 
 impl World {
     /// A random generator for the user's present request.
@@ -41,7 +43,7 @@ impl World {
             }
         }
         if rng.percent(20) {
-            placement.filling = Some(Filling::BinPack);
+            placement.strategy = Some(PlacementStrategy::BinPack);
         }
         if rng.percent(20) {
             let kind = rng.pick(&["gpu", "nic"]).unwrap_or("gpu");

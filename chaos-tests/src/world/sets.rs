@@ -19,7 +19,7 @@ impl World {
             let before = number.checked_sub(1).filter(|_| self.log.truth.level() >= level::DEPENDENCIES);
             let before = before.map(|before| (format!("{owner}-{before}"), Condition::Started));
             spec.depends_on = before.into_iter().collect();
-            Arc::make_mut(&mut spec.task).containers[0].profile.configs.clone_from(&configs);
+            Arc::make_mut(&mut spec.task).containers[0].options.configs.clone_from(&configs);
             let declared = self.rng.between(0, 100);
             let fields = field_names().filter(|_| self.rng.percent(declared)).map(ToOwned::to_owned);
             let fields = fields.collect();

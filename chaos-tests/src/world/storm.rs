@@ -168,9 +168,9 @@ impl World {
         self.cut(format!("the network splits, {left:?} from {right:?}"), cut);
     }
 
-    pub(super) fn cut(&mut self, words: String, links: BTreeSet<(M, M)>) {
+    pub(super) fn cut(&mut self, message: String, links: BTreeSet<(M, M)>) {
         let number = self.fresh();
-        self.note(|| format!("{words} (#{number})"));
+        self.note(|| format!("{message} (#{number})"));
         self.cuts.insert(number, links);
         let wait =
             if self.rng.percent(50) { self.rng.between(100, 3_000) } else { self.rng.between(3_000, 25_000) };

@@ -4,7 +4,9 @@ use super::leader::Ticket;
 use super::machine::{Image, Machine, Power};
 use super::{Event, M, Planted, World};
 use crate::invariants;
-use rswarm_control::admission::{self, Answer, Init, Join, NetworkSpec, NodeUpdate, Rejection, Request};
+use rswarm_control::admission::{
+    self, Init, Join, NetworkSpec, NodeUpdate, Rejection, Request, RequestResult,
+};
 use rswarm_control::model::{
     Availability, Condition, Constraint, ContainerSpec, Dependencies, EndpointSpec, FailureAction,
     HTTP_LABEL, HttpRoute, JoinTokens, Labels, Mode, OnNodeLoss, PortMode, PortSpec, Probe, Protocol,
@@ -41,7 +43,7 @@ impl World {
     }
 
     pub(super) fn found_with(&mut self, managers: u64, workers: u64) {
-        let founder = self.buy();
+        let bootstrap_node = self.buy();
         let secret = |letter: &str| Secret(letter.repeat(16));
         let init = Init {
             name: "simulated".into(),
@@ -50,18 +52,19 @@ impl World {
             ca_key_pem: secret("k"),
             tokens: JoinTokens { worker: secret("w"), manager: secret("m") },
             settings: Settings::default(),
-            hostname: self.machines[founder].name.clone(),
-            addr: self.machines[founder].addr.clone(),
+            hostname: self.machines[bootstrap_node].name.clone(),
+            addr: self.machines[bootstrap_node].addr.clone(),
             availability: Availability::Active,
-            description: self.machines[founder].description.clone(),
+            description: self.machines[bootstrap_node].description.clone(),
         };
         let at = Timestamp(self.now);
         match admission::init(&self.log.truth, &init, at) {
-            Ok((changes, Answer::Node(node))) => {
-                self.found_log(founder, Proposal { changes, at });
-                self.enter(founder, node, founder);
+            Ok((changes, RequestResult::Node(node))) => {
+                self.found_log(bootstrap_node, Proposal { changes, at });
+                self.enter(bootstrap_node, node, bootstrap_node);
                 if self.options.planted == Some(Planted::FrozenDialer) {
-                    self.machines[founder].frozen_dialer = self.machines[founder].credentials.clone();
+                    self.machines[bootstrap_node].frozen_dialer =
+                        self.machines[bootstrap_node].credentials.clone();
                 }
             }
             other => self.fail(invariants::NOTHING_PANICS, format!("a cluster cannot be founded: {other:?}")),
@@ -129,9 +132,9 @@ impl World {
 
     /// Sends a request to the leader, or to a manager that believes it is the leader.
     pub(super) fn ask(&mut self, number: u64) {
-        let Some(asked) = self.requests.get_mut(&number) else { return };
-        asked.tries += 1;
-        let (request, tries) = (asked.request.clone(), asked.tries);
+        let Some(requested) = self.requests.get_mut(&number) else { return };
+        requested.tries += 1;
+        let (request, tries) = (requested.request.clone(), requested.tries);
         if tries > TRIES {
             self.requests.remove(&number);
             return;
@@ -145,17 +148,17 @@ impl World {
         let Some(replica) = self.machines[m].replica.as_ref() else { return };
         let at = clock.after(&replica.state);
         match admission::admit(&replica.state, &request, at) {
-            Ok((changes, answer)) if changes.is_empty() => self.answered(number, answer),
+            Ok((changes, response)) if changes.is_empty() => self.answered(number, response),
             Ok((changes, _)) if replica.state.beyond(&changes).is_some() => {
                 self.note(|| "refused: some managers do not know that yet".into());
                 self.requests.remove(&number);
             }
-            Ok((changes, answer)) => {
-                self.propose(m, Proposal { changes, at }, Ticket::User { request: number, answer });
+            Ok((changes, response)) => {
+                self.propose(m, Proposal { changes, at }, Ticket::User { request: number, answer: response });
             }
-            Err(refused) => {
-                self.note(|| format!("refused: {refused}"));
-                match refused {
+            Err(rejected) => {
+                self.note(|| format!("refused: {rejected}"));
+                match rejected {
                     Rejection::Conflict(_) => self.after(100, Event::Ask { request: number }),
                     _ => drop(self.requests.remove(&number)),
                 }
@@ -164,30 +167,31 @@ impl World {
     }
 
     /// Checks that an acknowledged request was carried out.
-    pub(super) fn answered(&mut self, number: u64, answer: Answer) {
-        let Some(asked) = self.requests.remove(&number) else { return };
+    pub(super) fn answered(&mut self, number: u64, response: RequestResult) {
+        let Some(requested) = self.requests.remove(&number) else { return };
         let state = &self.log.truth;
-        let there = match (&asked.request, answer) {
-            (Request::CreateService { .. }, Answer::Service(id)) => state.service(id).is_some(),
-            (Request::RemoveService { .. } | Request::RemoveServiceWithin { .. }, Answer::Service(id)) => {
-                state.service(id).is_none()
-            }
-            (Request::CreateNetwork(_), Answer::Network(id)) => state.network(id).is_some(),
-            (Request::CreateContent(_), Answer::Content(id)) => state.content(id).is_some(),
-            (Request::RemoveContent { .. }, Answer::Content(id)) => state.content(id).is_none(),
-            (Request::Join(_), Answer::Node(id)) => state.node(id).is_some(),
-            (Request::RemoveNode { .. }, Answer::Node(id)) => state.node(id).is_none(),
+        let there = match (&requested.request, response) {
+            (Request::CreateService { .. }, RequestResult::Service(id)) => state.service(id).is_some(),
+            (
+                Request::RemoveService { .. } | Request::RemoveServiceWithin { .. },
+                RequestResult::Service(id),
+            ) => state.service(id).is_none(),
+            (Request::CreateNetwork(_), RequestResult::Network(id)) => state.network(id).is_some(),
+            (Request::CreateContent(_), RequestResult::Content(id)) => state.content(id).is_some(),
+            (Request::RemoveContent { .. }, RequestResult::Content(id)) => state.content(id).is_none(),
+            (Request::Join(_), RequestResult::Node(id)) => state.node(id).is_some(),
+            (Request::RemoveNode { .. }, RequestResult::Node(id)) => state.node(id).is_none(),
             _ => true,
         };
         if !there {
-            self.fail(invariants::ACKNOWLEDGED_STAYS, format!("{:?}", asked.request));
+            self.fail(invariants::ACKNOWLEDGED_STAYS, format!("{:?}", requested.request));
         }
-        match (asked.request, answer, asked.machine) {
-            (Request::Join(_), Answer::Node(node), Some(m)) => {
+        match (requested.request, response, requested.machine) {
+            (Request::Join(_), RequestResult::Node(node), Some(m)) => {
                 let leader = self.log.leader.unwrap_or(0);
                 self.enter(m, node, leader);
             }
-            (Request::AddPayload(_), Answer::Payload(payload), _) => self.name_payload(payload),
+            (Request::AddPayload(_), RequestResult::Payload(payload), _) => self.name_payload(payload),
             (Request::Leave { .. }, _, Some(m)) => {
                 self.note(|| format!("m{m} has left"));
                 self.machines[m].leaving = true;

@@ -12,29 +12,29 @@ use tokio::time::{Instant, sleep, timeout};
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs a story with three managers whose disks are equal.
-fn story<F: Future<Output = ()>>(tell: impl FnOnce(Story) -> F + Send + 'static) {
-    let told = std::thread::spawn(move || {
+fn scenario<F: Future<Output = ()>>(tell: impl FnOnce(Scenario) -> F + Send + 'static) {
+    let output = std::thread::spawn(move || {
         rswarm_raft::sim::seed(5);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         runtime.expect("a runtime starts").block_on(async {
             let mut world = World::new(Plan { snapshot_after: 5000, ..super::plan(5, 3, 0) });
             world.found().await;
-            let story = Story { world, written: 0 };
+            let scenario = Scenario { world, written: 0 };
             for id in 1..=3 {
-                story.disk(id).slow(Duration::from_millis(1));
+                scenario.disk(id).slow(Duration::from_millis(1));
             }
-            tell(story).await;
+            tell(scenario).await;
         });
     });
-    told.join().expect("the story ends well");
+    output.join().expect("the story ends well");
 }
 
-struct Story {
+struct Scenario {
     world: World,
     written: u64,
 }
 
-impl Story {
+impl Scenario {
     fn disk(&self, id: u64) -> Disk {
         self.world.disks.lock().unwrap()[&id].clone()
     }
@@ -53,8 +53,8 @@ impl Story {
                 continue;
             };
             let log = self.log(leader);
-            let asked = log.propose(encode(0, Act::Write(self.written + 1)));
-            if timeout(Duration::from_millis(500), asked).await.is_ok_and(|done| done.is_ok()) {
+            let requested = log.propose(encode(0, Act::Write(self.written + 1)));
+            if timeout(Duration::from_millis(500), requested).await.is_ok_and(|done| done.is_ok()) {
                 self.written += 1;
             }
             sleep(Duration::from_millis(5)).await;
@@ -94,112 +94,112 @@ impl Story {
 
 #[test]
 fn a_leader_whose_disk_is_stuck_hands_over_for_good() {
-    story(async |mut story| {
-        story.write(Duration::from_secs(1)).await;
-        let stuck = story.leader().await;
-        story.disk(stuck).slow(Duration::from_secs(8));
-        story.write(Duration::from_secs(3)).await;
-        assert_ne!(story.leader().await, stuck, "it still leads");
-        let term = story.term();
-        story.write(Duration::from_secs(20)).await;
-        story.disk(stuck).slow(Duration::from_millis(1));
-        story.write(Duration::from_secs(40)).await;
-        assert_eq!(story.term(), term, "leadership went to and fro");
-        story.all_have_it().await;
-        story.end().await;
+    scenario(async |mut scenario| {
+        scenario.write(Duration::from_secs(1)).await;
+        let stuck = scenario.leader().await;
+        scenario.disk(stuck).slow(Duration::from_secs(8));
+        scenario.write(Duration::from_secs(3)).await;
+        assert_ne!(scenario.leader().await, stuck, "it still leads");
+        let term = scenario.term();
+        scenario.write(Duration::from_secs(20)).await;
+        scenario.disk(stuck).slow(Duration::from_millis(1));
+        scenario.write(Duration::from_secs(40)).await;
+        assert_eq!(scenario.term(), term, "leadership went to and fro");
+        scenario.all_have_it().await;
+        scenario.end().await;
     });
 }
 
 #[test]
 fn a_leader_whose_disk_is_slow_beside_the_others_hands_over_once() {
-    story(async |mut story| {
-        let slow = story.leader().await;
-        story.disk(slow).slow(Duration::from_millis(200));
-        story.write(Duration::from_secs(15)).await;
-        assert_ne!(story.leader().await, slow, "it still leads");
-        let term = story.term();
-        story.write(Duration::from_secs(30)).await;
-        assert_eq!(story.term(), term, "leadership went to and fro");
-        story.end().await;
+    scenario(async |mut scenario| {
+        let slow = scenario.leader().await;
+        scenario.disk(slow).slow(Duration::from_millis(200));
+        scenario.write(Duration::from_secs(15)).await;
+        assert_ne!(scenario.leader().await, slow, "it still leads");
+        let term = scenario.term();
+        scenario.write(Duration::from_secs(30)).await;
+        assert_eq!(scenario.term(), term, "leadership went to and fro");
+        scenario.end().await;
     });
 }
 
 #[test]
 fn slow_disks_everywhere_move_nothing() {
-    story(async |mut story| {
+    scenario(async |mut scenario| {
         for id in 1..=3 {
-            story.disk(id).slow(Duration::from_millis(150));
+            scenario.disk(id).slow(Duration::from_millis(150));
         }
-        let term = story.term();
-        story.write(Duration::from_secs(30)).await;
-        assert_eq!(story.term(), term, "leadership moved");
-        story.end().await;
+        let term = scenario.term();
+        scenario.write(Duration::from_secs(30)).await;
+        assert_eq!(scenario.term(), term, "leadership moved");
+        scenario.end().await;
     });
 }
 
 #[test]
 fn a_leader_without_room_hands_over_and_follows_again_when_there_is() {
-    story(async |mut story| {
-        let full = story.leader().await;
-        story.disk(full).fill(true);
-        story.write(Duration::from_secs(2)).await;
-        let next = story.leader().await;
+    scenario(async |mut scenario| {
+        let full = scenario.leader().await;
+        scenario.disk(full).fill(true);
+        scenario.write(Duration::from_secs(2)).await;
+        let next = scenario.leader().await;
         assert_ne!(next, full, "it still leads");
         for id in (1..=3).filter(|id| *id != full) {
-            let known = story.log(id).full_members();
+            let known = scenario.log(id).full_members();
             assert_eq!(known.into_iter().map(|id| id.0).collect::<Vec<_>>(), [full], "as {id} knows");
         }
         // More than the full disk has room for.
-        story.write(Duration::from_secs(60)).await;
-        let term = story.term();
-        story.disk(full).fill(false);
-        story.write(Duration::from_secs(5)).await;
-        story.all_have_it().await;
-        assert_eq!(story.term(), term, "it disturbed the others");
-        assert!(story.log(next).full_members().is_empty());
-        story.end().await;
+        scenario.write(Duration::from_secs(60)).await;
+        let term = scenario.term();
+        scenario.disk(full).fill(false);
+        scenario.write(Duration::from_secs(5)).await;
+        scenario.all_have_it().await;
+        assert_eq!(scenario.term(), term, "it disturbed the others");
+        assert!(scenario.log(next).full_members().is_empty());
+        scenario.end().await;
     });
 }
 
 #[test]
 fn with_all_disks_full_writes_are_refused_and_reads_answered() {
-    story(async |mut story| {
-        story.write(Duration::from_secs(1)).await;
+    scenario(async |mut scenario| {
+        scenario.write(Duration::from_secs(1)).await;
         for id in 1..=3 {
-            story.disk(id).fill(true);
+            scenario.disk(id).fill(true);
         }
-        let leader = story.log(story.leader().await);
-        let refused = leader.propose(encode(0, Act::Write(0))).await;
-        assert!(matches!(&refused, Err(ProposeError::Full(full)) if full.wanted > 0), "{refused:?}");
-        for (log, _) in story.world.logs().into_values() {
+        let leader = scenario.log(scenario.leader().await);
+        let rejected = leader.propose(encode(0, Act::Write(0))).await;
+        assert!(matches!(&rejected, Err(ProposeError::Full(full)) if full.wanted > 0), "{rejected:?}");
+        for (log, _) in scenario.world.logs().into_values() {
             log.read_index().await.expect("reads are answered");
         }
-        let term = story.term();
+        let term = scenario.term();
         for id in 1..=3 {
-            story.disk(id).fill(false);
+            scenario.disk(id).fill(false);
         }
-        story.write(Duration::from_secs(1)).await;
-        assert_eq!(story.term(), term, "nobody had to be elected");
-        story.end().await;
+        scenario.write(Duration::from_secs(1)).await;
+        assert_eq!(scenario.term(), term, "nobody had to be elected");
+        scenario.end().await;
     });
 }
 
 #[test]
 fn after_a_failed_sync_a_manager_is_out_until_its_log_is_reopened() {
-    story(async |mut story| {
-        story.write(Duration::from_secs(1)).await;
-        let leader = story.leader().await;
+    scenario(async |mut scenario| {
+        scenario.write(Duration::from_secs(1)).await;
+        let leader = scenario.leader().await;
         for broken in [leader % 3 + 1, leader] {
-            story.disk(broken).fail();
-            story.write(Duration::from_secs(4)).await;
-            let status = story.log(broken).status();
+            scenario.disk(broken).fail();
+            scenario.write(Duration::from_secs(4)).await;
+            let status = scenario.log(broken).status();
             assert!(status.failed.is_some_and(|why| why.contains("cannot write")), "it says so");
-            assert_ne!(story.leader().await, broken, "it still leads");
-            story.world.crash(broken, true).await;
-            story.write(Duration::from_secs(1)).await;
-            story.world.boot(broken).await;
-            story.all_have_it().await;
+            assert_ne!(scenario.leader().await, broken, "it still leads");
+            scenario.world.crash(broken, true).await;
+            scenario.write(Duration::from_secs(1)).await;
+            scenario.world.boot(broken).await;
+            scenario.all_have_it().await;
         }
-        story.end().await;
+        scenario.end().await;
     });
 }

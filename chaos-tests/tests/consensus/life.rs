@@ -31,7 +31,7 @@ pub fn survives(point: &str) -> Result<(), String> {
         let struck = struck.clone();
         arm(point, move || struck.set(true));
     };
-    let told = if point.starts_with("force") {
+    let output = if point.starts_with("force") {
         runtime.block_on(lead(root.path(), WRITES))?;
         strike();
         let begun = force_new_cluster(&config(root.path()), &member(1), 7);
@@ -62,7 +62,7 @@ pub fn survives(point: &str) -> Result<(), String> {
         runtime.block_on(lead(root.path(), 0)).map(drop)
     };
     match struck.get() {
-        true => told,
+        true => output,
         false => Err(format!("{point}: nobody came by")),
     }
 }
@@ -100,5 +100,5 @@ async fn lead(dir: &Path, count: u64) -> Result<ClusterEpoch, String> {
             .map_err(|error| format!("it takes no writes: {error}"))?;
     }
     log.shutdown().await;
-    Ok(led.incarnation)
+    Ok(led.epoch)
 }

@@ -78,8 +78,8 @@ fn run(plan: Plan) -> Ran {
         .env("RUST_BACKTRACE", "0")
         .output()
         .expect("this program runs");
-    let said = String::from_utf8_lossy(&output.stdout);
-    let Some(words) = said.lines().find_map(|line| line.split_once(SAID)).map(|(_, words)| words) else {
+    let message = String::from_utf8_lossy(&output.stdout);
+    let Some(words) = message.lines().find_map(|line| line.split_once(SAID)).map(|(_, words)| words) else {
         panic!("{plan:?} ended early: {}", String::from_utf8_lossy(&output.stderr));
     };
     let mut words = words.splitn(4, ' ');

@@ -8,7 +8,7 @@ use super::record::Record;
 use super::rng::Rng;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
-use rswarm_raft::{Answers, Exchange, Frames, Log, Member, RaftId, Transport, Unreachable};
+use rswarm_raft::{Exchange, Frames, Log, Member, RaftId, ResponseStream, Transport, Unreachable};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -177,16 +177,16 @@ impl Port {
         &self,
         to: RaftId,
         bytes: usize,
-        ask: impl FnOnce(Log) -> F,
+        request: impl FnOnce(Log) -> F,
     ) -> Result<Bytes, Unreachable> {
         self.carry(self.me, to.0, bytes).await;
         let (peer, run) = self.network.reach(self.me, self.run, to.0)?;
-        let answer = ask(peer).await;
+        let response = request(peer).await;
         if !self.network.runs(to.0, run) {
             return Err(Unreachable::new("it ended"));
         }
-        self.carry(to.0, self.me, answer.len()).await;
-        Ok(answer)
+        self.carry(to.0, self.me, response.len()).await;
+        Ok(response)
     }
 }
 
@@ -196,7 +196,7 @@ impl Transport for Port {
         Box::pin(self.exchange(to.id, bytes, |peer| async move { peer.handle_call(frame).await }))
     }
 
-    fn append<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, Answers> {
+    fn append<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, ResponseStream> {
         Box::pin(async move {
             self.carry(self.me, to.id.0, 0).await;
             let (peer, run) = self.network.reach(self.me, self.run, to.id.0)?;
@@ -205,7 +205,7 @@ impl Transport for Port {
             let answers = peer.handle_append(arriving(there_wire));
             drop(peer);
             let back = self.network.wire(answers, [there, here], Bytes::len);
-            Ok(Box::pin(arriving(back).map(Ok)) as Answers)
+            Ok(Box::pin(arriving(back).map(Ok)) as ResponseStream)
         })
     }
 

@@ -24,13 +24,13 @@ pub fn survives(point: &str) -> Result<(), String> {
     let ran = std::thread::spawn(move || {
         rswarm_raft::sim::seed(3);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-        runtime.expect("a runtime starts").block_on(Story::new().tell(&owned))
+        runtime.expect("a runtime starts").block_on(Scenario::new().tell(&owned))
     });
-    let told = ran.join().unwrap_or_else(|_| Err("it panicked".into()));
-    told.map_err(|wrong| format!("{point}: {wrong}"))
+    let output = ran.join().unwrap_or_else(|_| Err("it panicked".into()));
+    output.map_err(|wrong| format!("{point}: {wrong}"))
 }
 
-struct Story {
+struct Scenario {
     world: World,
     /// The last value that was acknowledged, and the last that was tried.
     acknowledged: u64,
@@ -39,7 +39,7 @@ struct Story {
     newcomer: u64,
 }
 
-impl Story {
+impl Scenario {
     fn new() -> Self {
         let plan = Plan { snapshot_after: 30, ..super::plan(3, 3, 0) };
         Self { world: World::new(plan), acknowledged: 0, tried: 0, struck: Rc::default(), newcomer: 3 }
@@ -95,8 +95,8 @@ impl Story {
                 sleep(Duration::from_millis(5)).await;
                 continue;
             };
-            let asked = log.propose(encode(0, Act::Write(self.tried)));
-            if timeout(Duration::from_secs(1), asked).await.is_ok_and(|proposed| proposed.is_ok()) {
+            let requested = log.propose(encode(0, Act::Write(self.tried)));
+            if timeout(Duration::from_secs(1), requested).await.is_ok_and(|proposed| proposed.is_ok()) {
                 self.acknowledged = self.tried;
                 return;
             }

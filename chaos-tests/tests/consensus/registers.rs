@@ -50,7 +50,7 @@ impl Registers {
     }
 }
 
-fn words(bytes: &[u8]) -> Vec<u64> {
+fn message(bytes: &[u8]) -> Vec<u64> {
     bytes.chunks_exact(8).map(|word| u64::from_le_bytes(word.try_into().unwrap())).collect()
 }
 
@@ -59,7 +59,7 @@ impl StateMachine for Registers {
         let mut registers = self.view.0.lock().unwrap();
         let apply = |entry: Entry| {
             self.record.applied(entry.index, &entry.bytes);
-            let words = words(&entry.bytes);
+            let words = message(&entry.bytes);
             let &[kind, register, expected, new] = &words[..] else { return Bytes::from_static(&[2]) };
             let request = RequestId(u128::from(register) << 64 | u128::from(new));
             if let Some(fits) = self.requests.answer(request) {
@@ -89,7 +89,7 @@ impl StateMachine for Registers {
     fn restore(&mut self, _: u64, from: &mut dyn Read) -> io::Result<()> {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;
-        let words = words(&bytes);
+        let words = message(&bytes);
         let (count, rest) = words.split_first().ok_or(io::ErrorKind::InvalidData)?;
         let (registers, requests) =
             rest.split_at_checked(2 * *count as usize).ok_or(io::ErrorKind::InvalidData)?;

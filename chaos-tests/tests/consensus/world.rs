@@ -395,14 +395,14 @@ impl Client {
     }
 
     async fn read(&mut self, log: &Log, view: &View, register: u64) {
-        let asked = self.record.tick();
+        let requested = self.record.tick();
         if log.read_index().await.is_err() {
             return self.elsewhere();
         }
         let value = view.get(register);
         let answered = Some(self.record.tick());
         self.last[register as usize] = value;
-        self.record.saw(Operation { register, asked, answered, act: Act::Read(value) });
+        self.record.saw(Operation { register, asked: requested, answered, act: Act::Read(value) });
         // Any manager answers reads, so each of them is asked from time to time.
         if self.rng.percent(20) {
             self.elsewhere();
@@ -411,16 +411,16 @@ impl Client {
 
     /// Repeats the same request at one manager after the other, until one knows its result.
     async fn write(&mut self, log: &Log, register: u64, act: Act) {
-        let asked = self.record.tick();
+        let requested = self.record.tick();
         let request = encode(register, act);
         let mut log = Some(log.clone());
         let mut may_be_done = false;
         for _ in 0..ATTEMPTS {
-            let said = match &log {
+            let output = match &log {
                 Some(log) => log.propose(request.clone()).await,
                 None => Err(ProposeError::Unavailable),
             };
-            match said {
+            match output {
                 Ok(proposed) => {
                     let answered = Some(self.record.tick());
                     let fits = proposed.answer.first() == Some(&1);
@@ -431,7 +431,7 @@ impl Client {
                     if let (Act::Write(new) | Act::Swap { new, .. }, true) = (act, fits) {
                         self.last[register as usize] = new;
                     }
-                    return self.record.saw(Operation { register, asked, answered, act });
+                    return self.record.saw(Operation { register, asked: requested, answered, act });
                 }
                 Err(ProposeError::NotLeader { leader: Some(leader) }) => self.target = leader.id.0,
                 Err(ProposeError::Unknown(_)) => {
@@ -444,7 +444,7 @@ impl Client {
             log = self.managers.lock().unwrap().get(&self.target).map(|manager| manager.log.clone());
         }
         if may_be_done {
-            self.record.saw(Operation { register, asked, answered: None, act });
+            self.record.saw(Operation { register, asked: requested, answered: None, act });
         }
     }
 }

@@ -64,8 +64,8 @@ fn a_machine_stands_still_and_is_reset_and_has_a_clock_of_its_own() -> Result<()
     let lab = Lab::up(&machines(&base, "button", 1))?;
     lab.pause("n1")?;
     expect_power(&lab, "n1", Power::Paused)?;
-    let refused = lab.node("n1").exec(&["rswarm"]).unwrap_err().to_string();
-    ensure!(refused.contains("paused"), "{refused}");
+    let rejected = lab.node("n1").exec(&["rswarm"]).unwrap_err().to_string();
+    ensure!(rejected.contains("paused"), "{rejected}");
     lab.resume("n1")?;
     expect_power(&lab, "n1", Power::On)?;
     let keeps = |text: &str| -> Result<bool> {
@@ -88,11 +88,11 @@ fn a_machine_stands_still_and_is_reset_and_has_a_clock_of_its_own() -> Result<()
     // The client of a machine notices that the machine was reset.
     let address = format!("{}:7001", lab.node("n1").address()?);
     std::thread::scope(|scope| {
-        let asked = scope
+        let requested = scope
             .spawn(|| lab.node("n1").exec_within(&["rswarm", "answer", "7001"], Duration::from_secs(60)));
         let answers = || Ok(std::net::TcpStream::connect(&address).is_ok());
         let reset = eventually("the command runs", answers).and_then(|()| lab.reset("n1"));
-        let ran = asked.join().unwrap();
+        let ran = requested.join().unwrap();
         reset.and(ran)
     })
     .and_then(|ran| {
@@ -126,8 +126,8 @@ fn is_guarded() -> Result<bool> {
 fn a_machine_that_cannot_boot_leaves_nothing_and_reports_its_console() -> Result<()> {
     let Some(base) = workplace() else { return Ok(()) };
     let small = Options { backend: Backend::Vm { memory_mib: 8 }, ..options(&base, "small", 1) };
-    let refused = Lab::up(&small).unwrap_err().to_string();
-    ensure!(refused.contains("256"), "{refused}");
+    let rejected = Lab::up(&small).unwrap_err().to_string();
+    ensure!(rejected.contains("256"), "{rejected}");
     // A script works on this host, but not in a machine, which has no shell.
     let program = base.path().join("script");
     fs::write(&program, format!("#!/bin/sh\nexec {PROGRAM} \"$@\"\n"))?;

@@ -32,7 +32,7 @@ const LOOK: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(10
 
 /// Runs a story on a new cluster of `nodes` nodes, of which the first `managers` are managers. If it fails,
 /// the ends of all daemons' logs are printed.
-pub fn story(name: &str, nodes: u8, managers: u8, tell: impl FnOnce(&Cluster) -> Result<()>) {
+pub fn scenario(name: &str, nodes: u8, managers: u8, tell: impl FnOnce(&Cluster) -> Result<()>) {
     stage(name, nodes, managers, None, |cluster| {
         for node in cluster.lab.names()? {
             eventually(&format!("{node} is ready"), 20, || {
@@ -44,7 +44,7 @@ pub fn story(name: &str, nodes: u8, managers: u8, tell: impl FnOnce(&Cluster) ->
     });
 }
 
-/// As [`story`], on bare machines: `rswarm` is on their path, and nothing runs. No cluster is formed, and the
+/// As [`scenario`], on bare machines: `rswarm` is on their path, and nothing runs. No cluster is formed, and the
 /// machines' own daemons write their logs.
 pub fn bare_machines(name: &str, nodes: u8, tell: impl FnOnce(&Cluster) -> Result<()>) {
     let idle = ["sleep", "1000000"].map(String::from).to_vec();
@@ -109,10 +109,10 @@ fn build() -> Result<PathBuf> {
     build.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
     // The variables that cargo sets for a test would cause dependencies that read them to be built again.
     for (name, _) in std::env::vars_os() {
-        let said = name.to_str().is_some_and(|name| {
+        let output = name.to_str().is_some_and(|name| {
             ["CARGO_MANIFEST_", "CARGO_PKG_"].iter().any(|prefix| name.starts_with(prefix))
         });
-        if said {
+        if output {
             build.env_remove(name);
         }
     }
@@ -185,17 +185,17 @@ impl Cluster {
     }
 
     /// Runs `rswarm` on a node, where it must fail, and returns its error.
-    pub fn refused(&self, node: &str, words: &[&str]) -> Result<String> {
+    pub fn rejected(&self, node: &str, words: &[&str]) -> Result<String> {
         let ran = self.rswarm(node, words)?;
         ensure!(ran.code != 0, "{} should have failed; it printed: {}", ran.command, ran.stdout);
         ensure!(ran.stderr.contains("rror"), "{} failed without an error: {}", ran.command, ran.stderr);
         Ok(ran.stderr)
     }
 
-    /// As [`Self::refused`], with an error that contains `why`.
-    pub fn refuses(&self, node: &str, words: &[&str], why: &str) -> Result<()> {
-        let said = self.refused(node, words)?;
-        ensure!(said.contains(why), "{words:?} should be refused because of \"{why}\": {said}");
+    /// As [`Self::rejected`], with an error that contains `why`.
+    pub fn rejects(&self, node: &str, words: &[&str], why: &str) -> Result<()> {
+        let output = self.rejected(node, words)?;
+        ensure!(output.contains(why), "{words:?} should be refused because of \"{why}\": {output}");
         Ok(())
     }
 
@@ -328,7 +328,7 @@ pub fn eventually(what: &str, seconds: u64, mut condition: impl FnMut() -> Resul
     let began = Instant::now();
     let bound = Duration::from_secs(seconds * TIMEOUT);
     loop {
-        let asked = Instant::now();
+        let requested = Instant::now();
         let why = match condition() {
             Ok(true) => return Ok(began.elapsed()),
             Ok(false) => anyhow!("it does not hold"),
@@ -338,7 +338,7 @@ pub fn eventually(what: &str, seconds: u64, mut condition: impl FnMut() -> Resul
             return Err(why.context(format!("waited {} s in vain until {what}", bound.as_secs())));
         }
         // Most checks run commands, which would otherwise take CPU time from the cluster.
-        thread::sleep(asked.elapsed().clamp(LOOK[0], LOOK[1]));
+        thread::sleep(requested.elapsed().clamp(LOOK[0], LOOK[1]));
     }
 }
 
@@ -350,18 +350,18 @@ pub fn get(address: Ipv4Addr, port: u16, path: &str) -> Result<String> {
 /// As [`get`], with a time limit for each step.
 pub fn get_within(address: Ipv4Addr, port: u16, path: &str, bound: Duration) -> Result<String> {
     let place = format!("http://{address}:{port}{path}");
-    let ask = || -> Result<String> {
+    let request = || -> Result<String> {
         let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, port)), bound)?;
         stream.set_read_timeout(Some(bound))?;
         stream.set_write_timeout(Some(bound))?;
         write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.take(1 << 20).read_to_string(&mut answer)?;
-        let (head, body) = answer.split_once("\r\n\r\n").context("no whole answer")?;
+        let mut response = String::new();
+        stream.take(1 << 20).read_to_string(&mut response)?;
+        let (head, body) = response.split_once("\r\n\r\n").context("no whole answer")?;
         ensure!(head.split(' ').nth(1) == Some("200"), "it answers {}", head.lines().next().unwrap_or(""));
         Ok(body.to_string())
     };
-    ask().with_context(|| format!("no answer from {place}"))
+    request().with_context(|| format!("no answer from {place}"))
 }
 
 /// One line of the demonstration's report about itself.
@@ -404,13 +404,13 @@ pub fn lookup(name: &str) -> Result<Vec<Ipv4Addr>> {
     }
     question.extend([0, 0, 1, 0, 1]);
     socket.send(&question)?;
-    let mut answer = [0; 1500];
-    let length = socket.recv(&mut answer).with_context(|| format!("no answer for {name}"))?;
-    let answer = &answer[..length];
-    ensure!(length >= question.len() && answer[..2] == question[..2], "an answer to something else");
-    ensure!(answer[3] & 15 == 0, "{name} is answered by error code {}", answer[3] & 15);
+    let mut response = [0; 1500];
+    let length = socket.recv(&mut response).with_context(|| format!("no answer for {name}"))?;
+    let response = &response[..length];
+    ensure!(length >= question.len() && response[..2] == question[..2], "an answer to something else");
+    ensure!(response[3] & 15 == 0, "{name} is answered by error code {}", response[3] & 15);
     // An address follows type A, class IN, any time to live, and the length 4.
-    let records = &answer[question.len()..];
+    let records = &response[question.len()..];
     let mut addresses: Vec<Ipv4Addr> = Vec::new();
     let mut at = 0;
     while let Some(record) = records.get(at..at + 12) {

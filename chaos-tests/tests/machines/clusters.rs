@@ -12,13 +12,13 @@ use std::{
 
 use crate::cluster::{
     self, Cluster, Task, bare_machines, container, daemons, eventually, fact, get, get_within, inside,
-    lookup, stop_daemon, story, told,
+    lookup, scenario, stop_daemon, told,
 };
 use anyhow::{Context, Result, ensure};
 
 #[test]
 fn a_service_answers_on_every_node_and_by_name_inside() {
-    story("demo", 3, 3, |cluster| {
+    scenario("demo", 3, 3, |cluster| {
         cluster.create("n1", "web", &["--replicas", "3", "--publish", "8080:80"])?;
         let tasks = cluster.runs("n1", "web", 3, 20)?;
         let nodes: BTreeSet<&str> = tasks.iter().map(|task| task.node.as_str()).collect();
@@ -77,7 +77,7 @@ fn a_service_answers_on_every_node_and_by_name_inside() {
 
 #[test]
 fn a_killed_daemon_finds_its_containers_again() {
-    story("adopt", 2, 1, |cluster| {
+    scenario("adopt", 2, 1, |cluster| {
         let web = ["--replicas", "4", "--publish", "8080:80", "--restart-delay", "0s"];
         cluster.create("n1", "web", &web)?;
         let before = cluster.runs("n1", "web", 4, 20)?;
@@ -138,7 +138,7 @@ fn a_killed_daemon_finds_its_containers_again() {
 
 #[test]
 fn a_leader_dies_and_writes_go_on() {
-    story("leader", 3, 3, |cluster| {
+    scenario("leader", 3, 3, |cluster| {
         let (mut acknowledged, mut attempts) = (Vec::new(), 0);
         let mut write = |on: &str| -> Result<bool> {
             attempts += 1;
@@ -152,11 +152,11 @@ fn a_leader_dies_and_writes_go_on() {
         }
         // D23: a refusal is the same, whether the asked manager leads or not.
         let again = ["service", "create", "--detach", "--name", "kept-1", "--replicas", "0", "rswarm/demo"];
-        for words in [&again[..], &["service", "inspect", "nothing"], &["service", "scale", "kept-1=-1"]] {
-            let said = ["n1", "n2", "n3"].map(|node| cluster.rswarm(node, words));
-            let [first, second, third] = said.map(|ran| ran.map(|ran| (ran.code, ran.stderr)));
+        for message in [&again[..], &["service", "inspect", "nothing"], &["service", "scale", "kept-1=-1"]] {
+            let output = ["n1", "n2", "n3"].map(|node| cluster.rswarm(node, message));
+            let [first, second, third] = output.map(|ran| ran.map(|ran| (ran.code, ran.stderr)));
             let (first, second, third) = (first?, second?, third?);
-            ensure!(first.0 != 0 && !first.1.is_empty(), "{words:?} is refused: {first:?}");
+            ensure!(first.0 != 0 && !first.1.is_empty(), "{message:?} is refused: {first:?}");
             ensure!(first == second && second == third, "one refusal: {first:?}, {second:?}, {third:?}");
         }
         for round in 0..4 {
@@ -196,7 +196,7 @@ fn a_leader_dies_and_writes_go_on() {
 
 #[test]
 fn a_worker_loses_power_and_its_tasks_run_elsewhere() {
-    story("worker", 4, 3, |cluster| {
+    scenario("worker", 4, 3, |cluster| {
         cluster.create("n1", "web", &["--replicas", "8", "--publish", "8080:80"])?;
         let before = cluster.runs("n1", "web", 8, 20)?;
         let lost: Vec<_> = before.iter().filter(|task| task.node == "n4").collect();
@@ -247,7 +247,7 @@ fn a_worker_loses_power_and_its_tasks_run_elsewhere() {
 
 #[test]
 fn all_machines_lose_power_and_the_cluster_comes_back() {
-    story("blackout", 3, 3, |cluster| {
+    scenario("blackout", 3, 3, |cluster| {
         let web =
             ["--replicas", "3", "--publish", "8080:80", "--label", "tier=front", "--restart-delay", "0s"];
         cluster.create("n1", "web", &web)?;
@@ -277,7 +277,7 @@ fn all_machines_lose_power_and_the_cluster_comes_back() {
 
 #[test]
 fn a_minority_refuses_writes_and_heals() {
-    story("minority", 3, 3, |cluster| {
+    scenario("minority", 3, 3, |cluster| {
         cluster.create("n1", "web", &["--replicas", "3", "--publish", "8080:80"])?;
         let before = cluster.runs("n1", "web", 3, 20)?;
         let processes = processes_of(&before)?;
@@ -291,10 +291,10 @@ fn a_minority_refuses_writes_and_heals() {
             cluster.rswarm(on, &words)
         };
         let began = Instant::now();
-        let refused = write(&leader, "lost")?;
-        println!("a leader cut off: refused after {:.2?}: {}", began.elapsed(), refused.stderr.trim());
-        ensure!(refused.code != 0, "a minority takes no write: {}", refused.stdout);
-        ensure!(refused.stderr.contains("manager"), "it says what is missing: {}", refused.stderr);
+        let rejected = write(&leader, "lost")?;
+        println!("a leader cut off: refused after {:.2?}: {}", began.elapsed(), rejected.stderr.trim());
+        ensure!(rejected.code != 0, "a minority takes no write: {}", rejected.stdout);
+        ensure!(rejected.stderr.contains("manager"), "it says what is missing: {}", rejected.stderr);
         ensure!(began.elapsed() < Duration::from_secs(20), "it says so in time");
         eventually("the majority takes a write", 10, || Ok(write(others[0], "kept")?.code == 0))?;
         eventually("the minority's status says what is lost", 10, || {
@@ -320,10 +320,10 @@ fn a_minority_refuses_writes_and_heals() {
             cluster.lab.kill(node)?;
         }
         eventually("the last manager refuses", 20, || {
-            let refused = write(&leader, "never")?;
-            ensure!(refused.code != 0, "one of three takes no write");
-            println!("one of three managers: refused: {}", refused.stderr.trim());
-            ensure!(refused.stderr.contains("more than half of"), "{}", refused.stderr);
+            let rejected = write(&leader, "never")?;
+            ensure!(rejected.code != 0, "one of three takes no write");
+            println!("one of three managers: refused: {}", rejected.stderr.trim());
+            ensure!(rejected.stderr.contains("more than half of"), "{}", rejected.stderr);
             Ok(true)
         })?;
         let own = before.iter().position(|task| task.node == leader).context("one runs there")?;
@@ -346,15 +346,15 @@ fn a_minority_refuses_writes_and_heals() {
 
 #[test]
 fn nodes_change_their_part() {
-    story("nodes", 4, 1, |cluster| {
+    scenario("nodes", 4, 1, |cluster| {
         // C01: any manager lists all nodes; filters choose.
         let list =
             |filter: &str| cluster.ok("n1", &["node", "ls", "--filter", filter, "--format", "{{.Hostname}}"]);
         ensure!(cluster.ok("n1", &["node", "ls", "-q"])?.lines().count() == 4);
         ensure!(list("role=manager")? == "n1\n" && list("name=n3")? == "n3\n");
-        cluster.refuses("n1", &["node", "ls", "--filter", "colour=red"], "colour")?;
-        let refused = cluster.refused("n2", &["node", "ls"])?;
-        ensure!(refused.contains("worker") && refused.contains("manager"), "{refused}");
+        cluster.rejects("n1", &["node", "ls", "--filter", "colour=red"], "colour")?;
+        let rejected = cluster.rejected("n2", &["node", "ls"])?;
+        ensure!(rejected.contains("worker") && rejected.contains("manager"), "{rejected}");
 
         // C04: constraints on labels place tasks.
         cluster.ok("n1", &["node", "update", "--label-add", "disk=ssd", "n2"])?;
@@ -419,8 +419,8 @@ fn nodes_change_their_part() {
         ensure!(!of_tasks.is_empty() && !of_tasks.contains("--"), "{of_tasks}");
 
         // C03, C07, A17: a live node cannot be removed; one that is down can, and may not come back.
-        cluster.refuses("n1", &["node", "rm", "n4"], "n4")?;
-        cluster.refuses("n1", &["node", "rm", "--force", "n1"], "manager")?;
+        cluster.rejects("n1", &["node", "rm", "n4"], "n4")?;
+        cluster.rejects("n1", &["node", "rm", "--force", "n1"], "manager")?;
         cluster.lab.kill("n4")?;
         let took = eventually("n4 is down", 10, || Ok(cluster.of_node("n1", "n4", "Status")? == "Down"))?;
         println!("a powered-off node is called down after {took:.2?}");
@@ -440,20 +440,20 @@ fn nodes_change_their_part() {
         cluster.ok("n2", &["leave"])?;
         ensure!(cluster.ok("n2", &["status"])?.contains("not part of a cluster"));
         eventually("its containers end", 15, || Ok(container(&gone.id).is_err()))?;
-        cluster.refuses("n1", &["leave"], "--force")?;
+        cluster.rejects("n1", &["leave"], "--force")?;
         cluster.runs("n1", "web", 10, 20).map(drop)
     });
 }
 
 #[test]
 fn managers_come_and_go() {
-    story("roles", 3, 1, |cluster| {
+    scenario("roles", 3, 1, |cluster| {
         // A10: promote, let each manager write, demote.
-        let refused = cluster.refused("n1", &["node", "demote", "n1"])?;
-        ensure!(refused.contains("last") || refused.contains("only"), "the last manager stays: {refused}");
+        let rejected = cluster.rejected("n1", &["node", "demote", "n1"])?;
+        ensure!(rejected.contains("last") || rejected.contains("only"), "the last manager stays: {rejected}");
         for (node, managers) in [("n2", 2), ("n3", 3)] {
-            let said = cluster.rswarm("n1", &["node", "promote", node])?;
-            ensure!(said.code == 0 && said.stderr.is_empty(), "{}", said.stderr);
+            let output = cluster.rswarm("n1", &["node", "promote", node])?;
+            ensure!(output.code == 0 && output.stderr.is_empty(), "{}", output.stderr);
             let status = cluster.ok("n1", &["status"])?;
             ensure!(status.contains(&format!("{managers} of {managers} managers")), "it votes: {status}");
             let took = eventually(&format!("{node} is a manager"), 20, || {
@@ -478,8 +478,8 @@ fn managers_come_and_go() {
                 && cluster.of_node(other, &leader, "ManagerStatus")?.is_empty())
         })?;
         eventually("it answers as a worker", 20, || {
-            let refused = cluster.rswarm(&leader, &["service", "ls"])?;
-            Ok(refused.code != 0 && refused.stderr.contains("worker"))
+            let rejected = cluster.rswarm(&leader, &["service", "ls"])?;
+            Ok(rejected.code != 0 && rejected.stderr.contains("worker"))
         })?;
         eventually("writes go on", 10, || cluster.write(other, "after").map(|()| true))?;
         ensure!(cluster.services(other)?.len() == 4, "nothing is lost");
@@ -517,11 +517,11 @@ fn managers_come_and_go() {
         cluster.ok(rest, &["node", "demote", absent])?;
         cluster.lab.start(absent)?;
         eventually("it is back as a worker", 20, || {
-            let refused = cluster.rswarm(absent, &["service", "ls"])?;
+            let rejected = cluster.rswarm(absent, &["service", "ls"])?;
             Ok(cluster.of_node(rest, absent, "Status")? == "Ready"
                 && cluster.of_node(rest, absent, "ManagerStatus")?.is_empty()
-                && refused.code != 0
-                && refused.stderr.contains("worker"))
+                && rejected.code != 0
+                && rejected.stderr.contains("worker"))
         })?;
         ensure!(cluster.ok(rest, &["status"])?.contains("2 of 2"), "the other two are a quorum");
         cluster.write(rest, "without-it")
@@ -530,9 +530,9 @@ fn managers_come_and_go() {
 
 #[test]
 fn services_are_made_changed_and_removed() {
-    story("services", 2, 1, |cluster| {
+    scenario("services", 2, 1, |cluster| {
         let n1 = |words: &[&str]| cluster.ok("n1", words);
-        let refused = |words: &[&str], why: &str| cluster.refuses("n1", words, why);
+        let rejected = |words: &[&str], why: &str| cluster.rejects("n1", words, why);
         // D01: without services, the list is empty.
         ensure!(n1(&["service", "ls", "-q"])?.is_empty());
 
@@ -570,8 +570,8 @@ fn services_are_made_changed_and_removed() {
         );
 
         // D03: a name can be used once, and so can a port.
-        refused(&["service", "create", "--name", "web", "rswarm/demo"], "web")?;
-        refused(&["service", "create", "--name", "two", "-p", "8080:80", "rswarm/demo"], "8080")?;
+        rejected(&["service", "create", "--name", "web", "rswarm/demo"], "web")?;
+        rejected(&["service", "create", "--name", "two", "-p", "8080:80", "rswarm/demo"], "8080")?;
 
         // D04, D05: scaling does not touch the tasks that stay.
         let two = cluster.runs("n1", "web", 2, 10)?;
@@ -596,7 +596,7 @@ fn services_are_made_changed_and_removed() {
         let id = n1(&["service", "ls", "-q", "--filter", "name=web"])?.trim().to_string();
         let found = n1(&["service", "inspect", &id[..10], "--format", "{{.Spec.Name}}"])?;
         ensure!(found.trim() == "web", "{found}");
-        refused(&["service", "inspect", "nobody"], "nobody")?;
+        rejected(&["service", "inspect", "nobody"], "nobody")?;
 
         // D15: invalid options are refused, and leave nothing.
         for (options, why) in [
@@ -608,11 +608,11 @@ fn services_are_made_changed_and_removed() {
             (&["-p", "70000:80"], "70000"),
             (&["--constraint", "colour"], "colour"),
         ] {
-            let said =
-                cluster.refused("n1", &[&["service", "create"], options, &["rswarm/demo"]].concat())?;
+            let output =
+                cluster.rejected("n1", &[&["service", "create"], options, &["rswarm/demo"]].concat())?;
             ensure!(
-                said.to_lowercase().contains(why),
-                "{options:?} should be refused because of {why}: {said}"
+                output.to_lowercase().contains(why),
+                "{options:?} should be refused because of {why}: {output}"
             );
         }
         ensure!(cluster.services("n1")? == ["api", "web"], "what was refused leaves nothing");
@@ -630,7 +630,7 @@ fn services_are_made_changed_and_removed() {
                 Ok(true)
             })?;
         }
-        let failed = cluster.refused(
+        let failed = cluster.rejected(
             "n1",
             &["service", "create", "--name", "unknown", "--timeout", "2s", "127.0.0.1:1/none"],
         )?;
@@ -663,28 +663,28 @@ fn on_three_machines_by_hand() {
         // The first machine: there is no daemon, so `init` starts one.
         let first = cluster.address("n1")?.to_string();
         let state = nodes.map(|node| cluster.state(node).display().to_string());
-        let said = cluster.ok("n1", &["init", "--state-dir", &state[0], "--advertise-addr", &first])?;
-        let token = said.split_whitespace().find(|word| word.starts_with("RSWTKN-")).context("a token")?;
-        cluster.refuses("n1", &["init", "--advertise-addr", &first], "already")?;
+        let output = cluster.ok("n1", &["init", "--state-dir", &state[0], "--advertise-addr", &first])?;
+        let token = output.split_whitespace().find(|word| word.starts_with("RSWTKN-")).context("a token")?;
+        cluster.rejects("n1", &["init", "--advertise-addr", &first], "already")?;
 
         // Wrong and rotated tokens are refused, and leave nothing (A02, A03).
         let join = |node: usize, token: &str| {
             ["join", "--state-dir", &state[node], "--token", token, &first].map(String::from)
         };
         let join = |node: usize, token: &str| {
-            let words = join(node, token);
-            cluster.rswarm(nodes[node], &words.each_ref().map(String::as_str))
+            let message = join(node, token);
+            cluster.rswarm(nodes[node], &message.each_ref().map(String::as_str))
         };
         let (head, secret) = token.rsplit_once('-').context("a token has parts")?;
         let wrong = format!("{head}-{}", secret.chars().rev().collect::<String>());
         for bad in ["nonsense", &wrong] {
-            let refused = join(1, bad)?;
-            ensure!(refused.code != 0 && refused.stderr.contains("token"), "{bad}: {}", refused.stderr);
+            let rejected = join(1, bad)?;
+            ensure!(rejected.code != 0 && rejected.stderr.contains("token"), "{bad}: {}", rejected.stderr);
             ensure!(daemons(cluster, "n2")?.is_empty(), "a join that failed leaves no daemon");
         }
         let rotated = cluster.ok("n1", &["join-token", "--rotate", "worker", "-q"])?;
-        let refused = join(1, token)?;
-        ensure!(refused.code != 0 && refused.stderr.contains("token"), "an old token: {}", refused.stderr);
+        let rejected = join(1, token)?;
+        ensure!(rejected.code != 0 && rejected.stderr.contains("token"), "an old token: {}", rejected.stderr);
 
         // The others join (A01).
         join(1, rotated.trim())?.ok()?;
@@ -875,13 +875,13 @@ fn ids(tasks: &[Task]) -> BTreeSet<&str> {
 
 /// The addresses that the tasks behind port 8080 report, by task.
 fn told_addresses(cluster: &Cluster, count: usize) -> Result<BTreeSet<(String, String)>> {
-    let mut told = BTreeSet::new();
+    let mut output = BTreeSet::new();
     eventually(&format!("{count} tasks tell their address"), 20, || {
         let body = get(cluster.address("n1")?, 8080, "/")?;
-        told.insert((fact(&body, "task")?, fact(&body, "address")?));
-        Ok(told.len() == count)
+        output.insert((fact(&body, "task")?, fact(&body, "address")?));
+        Ok(output.len() == count)
     })?;
-    Ok(told)
+    Ok(output)
 }
 
 fn kill(pid: i32) -> Result<()> {
@@ -891,48 +891,48 @@ fn kill(pid: i32) -> Result<()> {
 
 #[test]
 fn a_running_task_is_entered_from_every_manager() {
-    story("doors", 3, 2, |cluster| {
+    scenario("doors", 3, 2, |cluster| {
         // The task runs on the worker; the command goes to the manager that does not lead.
         cluster.create("n1", "web", &["--constraint", "node.hostname==n3"])?;
         let task = cluster.runs("n1", "web", 1, 20)?.remove(0);
-        let asked = if cluster.leader("n1")? == "n1" { "n2" } else { "n1" };
-        let said = cluster.ok(asked, &["exec", "web.1", "/rswarm", "--version"])?;
-        ensure!(said.starts_with("rswarm "), "{said}");
+        let requested = if cluster.leader("n1")? == "n1" { "n2" } else { "n1" };
+        let output = cluster.ok(requested, &["exec", "web.1", "/rswarm", "--version"])?;
+        ensure!(output.starts_with("rswarm "), "{output}");
 
         // The exit code is the command's, and so is the error message.
-        let ran = cluster.rswarm(asked, &["exec", "-i", &task.id, "/rswarm", "nonsense"])?;
+        let ran = cluster.rswarm(requested, &["exec", "-i", &task.id, "/rswarm", "nonsense"])?;
         ensure!(ran.code == 2 && ran.stderr.contains("nonsense") && ran.stdout.is_empty(), "{ran:?}");
-        let ran = cluster.rswarm(asked, &["exec", "web.1", "/nothing"])?;
+        let ran = cluster.rswarm(requested, &["exec", "web.1", "/nothing"])?;
         ensure!(ran.code == 127 && ran.stderr.contains("no such file"), "{ran:?}");
-        let ran = cluster.rswarm(asked, &["exec", "-t", "web.1", "/rswarm", "nonsense"])?;
+        let ran = cluster.rswarm(requested, &["exec", "-t", "web.1", "/rswarm", "nonsense"])?;
         ensure!(ran.code == 2 && ran.stdout.contains("nonsense") && ran.stderr.is_empty(), "{ran:?}");
-        cluster.refuses(asked, &["exec", "wob.1", "/rswarm"], "did you mean `web.1`")?;
+        cluster.rejects(requested, &["exec", "wob.1", "/rswarm"], "did you mean `web.1`")?;
         // A worker enters its own tasks, and knows no others.
         ensure!(cluster.ok("n3", &["exec", "web.1", "/rswarm", "--version"])?.starts_with("rswarm "));
-        cluster.refuses("n3", &["exec", "web.2", "/rswarm"], "manager")?;
+        cluster.rejects("n3", &["exec", "web.2", "/rswarm"], "manager")?;
 
-        let processes = cluster.ok(asked, &["top", "web.1"])?;
+        let processes = cluster.ok(requested, &["top", "web.1"])?;
         ensure!(processes.lines().count() == 2 && processes.contains("demo"), "{processes}");
-        let stats = cluster.ok(asked, &["stats", "--no-stream", "--format", "json", "web"])?;
+        let stats = cluster.ok(requested, &["stats", "--no-stream", "--format", "json", "web"])?;
         let stats: Vec<serde_json::Value> = cluster::json_lines(&stats)?;
         ensure!(stats.len() == 1 && stats[0]["Name"] == "web.1" && stats[0]["PIDs"] != "0", "{stats:?}");
-        ensure!(cluster.ok(asked, &["logs", "--until", "2020-01-01T00:00:00Z", "web"])?.is_empty());
+        ensure!(cluster.ok(requested, &["logs", "--until", "2020-01-01T00:00:00Z", "web"])?.is_empty());
 
         // A paused task does not answer on its port; after it is resumed, it does.
         let words = ["rswarm", "port-forward", "--address", "0.0.0.0", "web.1", "18080:80"];
-        let mut forward = cluster.lab.node(asked).command(&words)?;
+        let mut forward = cluster.lab.node(requested).command(&words)?;
         let mut forward = forward.stdout(std::process::Stdio::piped()).spawn()?;
         let forwarded = (|| -> Result<()> {
             let mut line = String::new();
             let stdout = forward.stdout.as_mut().context("it has an output")?;
             std::io::BufRead::read_line(&mut std::io::BufReader::new(stdout), &mut line)?;
             ensure!(line.ends_with(" -> 80\n"), "{line}");
-            let address = cluster.address(asked)?;
+            let address = cluster.address(requested)?;
             ensure!(fact(&get(address, 18080, "/")?, "task")?.contains(&task.id));
-            cluster.ok(asked, &["pause", "web.1"])?;
+            cluster.ok(requested, &["pause", "web.1"])?;
             ensure!(get_within(address, 18080, "/", Duration::from_millis(500)).is_err(), "it is paused");
-            cluster.refuses(asked, &["exec", "web.1", "/rswarm"], "paused")?;
-            cluster.ok(asked, &["unpause", "web.1"])?;
+            cluster.rejects(requested, &["exec", "web.1", "/rswarm"], "paused")?;
+            cluster.ok(requested, &["unpause", "web.1"])?;
             get(address, 18080, "/").map(drop)
         })();
         forward.kill()?;
@@ -943,7 +943,7 @@ fn a_running_task_is_entered_from_every_manager() {
 
 #[test]
 fn a_task_is_attached_to_copied_from_and_retuned_where_it_runs() {
-    story("attach", 3, 2, |cluster| {
+    scenario("attach", 3, 2, |cluster| {
         let words =
             ["service", "create", "--name", "talk", "--constraint", "node.hostname==n3", "-p", "8081:80"];
         let more = [
@@ -957,29 +957,30 @@ fn a_task_is_attached_to_copied_from_and_retuned_where_it_runs() {
         ];
         cluster.ok("n1", &[&words[..], &more, &["rswarm/demo", "--print-every", "100ms"]].concat())?;
         let task = cluster.runs("n1", "talk", 1, 20)?.remove(0);
-        let asked = if cluster.leader("n1")? == "n1" { "n2" } else { "n1" };
+        let requested = if cluster.leader("n1")? == "n1" { "n2" } else { "n1" };
 
         // Files are copied in and out, by name and as an archive, but not through links.
-        let shell = |script: &str| cluster.lab.node(asked).exec(&["sh", "-c", script]);
+        let shell = |script: &str| cluster.lab.node(requested).exec(&["sh", "-c", script]);
         shell("echo hello >/tmp/one && rswarm cp /tmp/one talk.1:/two")?.ok()?;
         let back = shell("rswarm cp talk.1:/two /tmp/three && cat /tmp/three")?.ok()?;
         ensure!(back == "hello\n", "{back}");
         let archived =
             shell("tar -C /tmp -cf - one | rswarm cp - talk.1:/ && rswarm cp talk.1:/one - | tar -xOf -")?;
         ensure!(archived.ok()? == "hello\n");
-        cluster.refuses(asked, &["cp", "talk.1:/none", "/tmp/x"], "No such file")?;
-        cluster.refuses(asked, &["cp", "/tmp/one", "/tmp/x"], "must be in a task")?;
+        cluster.rejects(requested, &["cp", "talk.1:/none", "/tmp/x"], "No such file")?;
+        cluster.rejects(requested, &["cp", "/tmp/one", "/tmp/x"], "must be in a task")?;
 
         // New limits are applied to the running task.
-        cluster.ok(asked, &["service", "update", "--limit-memory", "96m", "--limit-pids", "77", "talk"])?;
-        let usage = || cluster.ok(asked, &["stats", "--no-stream", "--format", "{{.MemUsage}}", "talk"]);
+        cluster
+            .ok(requested, &["service", "update", "--limit-memory", "96m", "--limit-pids", "77", "talk"])?;
+        let usage = || cluster.ok(requested, &["stats", "--no-stream", "--format", "{{.MemUsage}}", "talk"]);
         eventually("it may use more", 20, || Ok(usage()?.contains("96MiB")))?;
         ensure!(cluster.runs("n1", "talk", 1, 20)?.contains_id(&task.id), "it was replaced");
 
         // An attached client receives the output, and exits with the task's code.
         let attached = cluster
             .lab
-            .node(asked)
+            .node(requested)
             .command(&["rswarm", "attach", "--no-stdin", "talk.1"])?
             .stdout(std::process::Stdio::piped())
             .spawn();
@@ -990,8 +991,8 @@ fn a_task_is_attached_to_copied_from_and_retuned_where_it_runs() {
         let line = lines.next().context("it says something")??;
         ensure!(line.contains("line "), "{line}");
         get(cluster.address("n3")?, 8081, "/fail?code=7")?;
-        let said: Vec<String> = lines.collect::<Result<_, _>>()?;
-        ensure!(said.iter().any(|line| line.contains("failing with exit code 7")), "{said:?}");
+        let output: Vec<String> = lines.collect::<Result<_, _>>()?;
+        ensure!(output.iter().any(|line| line.contains("failing with exit code 7")), "{output:?}");
         ensure!(attached.wait()?.code() == Some(7));
 
         // The files of an ended task can still be copied.
@@ -1000,8 +1001,8 @@ fn a_task_is_attached_to_copied_from_and_retuned_where_it_runs() {
             Ok((ran.code == 0).then_some(ran.stdout))
         })?;
         ensure!(back.contains("hello"), "{back}");
-        cluster.refuses(asked, &["cp", "/tmp/one", &format!("{}:/two", task.id)], "is not running")?;
-        cluster.refuses(asked, &["attach", &task.id], "is not running")?;
+        cluster.rejects(requested, &["cp", "/tmp/one", &format!("{}:/two", task.id)], "is not running")?;
+        cluster.rejects(requested, &["attach", &task.id], "is not running")?;
         Ok(())
     });
 }
@@ -1018,7 +1019,7 @@ fn eventually_some<T>(seconds: u64, mut find: impl FnMut() -> Result<Option<T>>)
 
 #[test]
 fn the_root_is_replaced_and_no_node_is_lost() {
-    story("roots", 4, 3, |cluster| {
+    scenario("roots", 4, 3, |cluster| {
         cluster.create("n1", "web", &["--replicas", "4", "--publish", "8080:80"])?;
         let processes = processes_of(&cluster.runs("n1", "web", 4, 20)?)?;
         let first = cluster.ok("n1", &["ca"])?;
@@ -1026,9 +1027,10 @@ fn the_root_is_replaced_and_no_node_is_lost() {
         ensure!(first.starts_with("-----BEGIN CERTIFICATE-----"), "it prints the certificate: {first}");
 
         // Through a manager that does not lead, with all nodes ready.
-        let asked =
+        let requested =
             ["n1", "n2"].into_iter().find(|node| cluster.leader("n1").is_ok_and(|leader| leader != *node));
-        let digest = cluster.ok(asked.context("two nodes lead")?, &["ca", "--rotate", "--timeout", "30s"])?;
+        let digest =
+            cluster.ok(requested.context("two nodes lead")?, &["ca", "--rotate", "--timeout", "30s"])?;
         let second = cluster.ok("n1", &["ca"])?;
         ensure!(second != first, "it is another root");
         let new_token = cluster.ok("n3", &["join-token", "-q", "worker"])?;
@@ -1043,11 +1045,11 @@ fn the_root_is_replaced_and_no_node_is_lost() {
         eventually("n4 is called down", 10, || Ok(cluster.of_node("n1", "n4", "Status")? == "Down"))?;
         cluster.ok("n1", &["ca", "--rotate", "--detach"])?;
         eventually("it waits for n4 alone", 10, || {
-            let told: serde_json::Value =
+            let output: serde_json::Value =
                 serde_json::from_str(&cluster.ok("n1", &["ca", "--format", "json"])?)?;
-            let told = &told["RootRotation"];
-            ensure!(told["Moved"] == 3 && told["AwaitedCount"] == 1, "{told}");
-            Ok(told["Awaited"][0]["Hostname"] == "n4")
+            let output = &output["RootRotation"];
+            ensure!(output["Moved"] == 3 && output["AwaitedCount"] == 1, "{output}");
+            Ok(output["Awaited"][0]["Hostname"] == "n4")
         })?;
         let status = cluster.ok("n2", &["status"])?;
         ensure!(status.contains("until n4") && status.contains("rswarm ca --finish"), "{status}");
@@ -1073,7 +1075,7 @@ fn the_root_is_replaced_and_no_node_is_lost() {
         // The node can join again, but only with a token of the present root.
         cluster.ok("n4", &["leave", "--force"])?;
         let to = format!("{}:2377", cluster.address("n1")?);
-        cluster.refuses("n4", &["join", "--token", new_token.trim(), &to], "root certificate differs")?;
+        cluster.rejects("n4", &["join", "--token", new_token.trim(), &to], "root certificate differs")?;
         let token = cluster.ok("n1", &["join-token", "-q", "worker"])?;
         cluster.ok("n4", &["join", "--token", token.trim(), &to])?;
         eventually("two nodes are called n4, one of them ready", 20, || {
@@ -1089,12 +1091,12 @@ fn the_root_is_replaced_and_no_node_is_lost() {
 
 #[test]
 fn a_saved_lab_begins_again_beside_the_one_it_was() {
-    story("saved", 3, 3, |cluster| {
+    scenario("saved", 3, 3, |cluster| {
         cluster.create("n1", "web", &["--replicas", "3", "--restart-delay", "0s"])?;
         let moving = tempfile::tempdir()?;
         let file = moving.path().join("lab.tar.zst");
-        let refused = cluster.lab.save(&file, &mut |_, _| ());
-        ensure!(refused.is_err_and(|error| error.to_string().contains("lab pause --name saved n1 n2 n3")));
+        let rejected = cluster.lab.save(&file, &mut |_, _| ());
+        ensure!(rejected.is_err_and(|error| error.to_string().contains("lab pause --name saved n1 n2 n3")));
         for node in ["n1", "n2", "n3"] {
             cluster.lab.pause(node)?;
         }
@@ -1157,11 +1159,11 @@ fn a_cluster_of_two_versions_works_rises_with_its_last_manager_and_takes_no_olde
             cluster.write("n3", "without-n1").map(|()| true)
         })?;
         // This command fails, but starts a daemon of the newer version.
-        cluster.refused("n1", &["init", "--state-dir", &state[0]])?;
+        cluster.rejected("n1", &["init", "--state-dir", &state[0]])?;
         eventually("n1 has caught up", 20, || Ok(cluster.services("n1")?.len() == 4))?;
         ensure!(level("n1")?.trim() == "1", "n2 is still of the version before");
         stop_daemon(cluster, "n2")?;
-        cluster.refused("n2", &["init", "--state-dir", &state[1]])?;
+        cluster.rejected("n2", &["init", "--state-dir", &state[1]])?;
         for node in &nodes[..3] {
             eventually(&format!("{node} knows that all are upgraded"), 20, || {
                 Ok(level(node)?.trim() == rswarm_control::level::LATEST.to_string())
@@ -1169,11 +1171,11 @@ fn a_cluster_of_two_versions_works_rises_with_its_last_manager_and_takes_no_olde
             cluster.write(node, &format!("again-by-{node}"))?;
         }
 
-        let refused = as_before(3, &join)?;
+        let rejected = as_before(3, &join)?;
         let now = format!("cluster is at feature level {}", rswarm_control::level::LATEST);
         let words = ["n4 runs rswarm", "supports feature level 1", &now];
-        let told = words.iter().all(|words| refused.stderr.contains(words));
-        ensure!(refused.code == 1 && told, "{}", refused.stderr);
+        let output = words.iter().all(|words| rejected.stderr.contains(words));
+        ensure!(rejected.code == 1 && output, "{}", rejected.stderr);
         for (node, state) in nodes.iter().zip(&state).take(3) {
             stop_daemon(cluster, node)?;
             cluster.lab.node(node).exec(&["rm", "-r", state])?.ok()?;

@@ -9,7 +9,7 @@ use std::thread;
 use anyhow::{Result, ensure};
 use rswarm_chaos::lab::Ran;
 
-use crate::cluster::{Cluster, container, eventually, fact, get, inside, lookup, story};
+use crate::cluster::{Cluster, container, eventually, fact, get, inside, lookup, scenario};
 
 /// Runs `up` on a node for a project with this file.
 fn up(cluster: &Cluster, node: &str, project: &str, text: &str, more: &[&str]) -> Result<Ran> {
@@ -48,7 +48,7 @@ services:
     environment: {HASH: "$2y$10$."}
     logging: {driver: syslog, options: {tag: plain}}
 "#;
-    story("compose-keys", 2, 1, |cluster| {
+    scenario("compose-keys", 2, 1, |cluster| {
         let missing = cluster.state("n1").join("missing");
         let file = FILE.replace("@MISSING", &missing.display().to_string());
         let deployed = up(cluster, "n1", "shop", &file, &[])?;
@@ -119,7 +119,7 @@ services:
 networks:
   proxy: {external: true}
 "#;
-    story("compose-names", 2, 1, |cluster| {
+    scenario("compose-names", 2, 1, |cluster| {
         cluster.ok("n1", &["network", "create", "proxy"])?;
         up(cluster, "n1", "bar", PEERS, &["--detach", "api", "client"])?.ok()?;
         up(cluster, "n1", "foo", PEERS, &["--detach"])?.ok()?;
@@ -171,7 +171,7 @@ services:
         )
     };
     const SUCCEEDS: &str = "--fail-at-start --exit-code 0";
-    story("compose-outcomes", 3, 3, |cluster| {
+    scenario("compose-outcomes", 3, 3, |cluster| {
         let leader = cluster.leader("n1")?;
         let follower = if leader == "n1" { "n2" } else { "n1" };
         cluster.ok(follower, &["node", "update", "--availability", "drain", &leader])?;

@@ -2,13 +2,13 @@
 //!
 //! Needs root; skipped without it.
 
-use crate::cluster::{Cluster, eventually, get, json_lines, story};
+use crate::cluster::{Cluster, eventually, get, json_lines, scenario};
 use anyhow::{Context, Result, ensure};
 use rswarm_chaos::lab::Link;
 use serde_json::Value;
 
 /// The fault on the path from one node to the other; `None` while they have no connection.
-fn trouble(cluster: &Cluster, from: &str, to: &str) -> Result<Option<String>> {
+fn problem(cluster: &Cluster, from: &str, to: &str) -> Result<Option<String>> {
     let nodes: Vec<Value> = json_lines(&cluster.ok("n1", &["network", "doctor", "--format", "json"])?)?;
     let node = nodes.iter().find(|node| node["Hostname"] == from).context("every node is told of")?;
     let peers = node["Peers"].as_array().context("peers")?;
@@ -18,7 +18,7 @@ fn trouble(cluster: &Cluster, from: &str, to: &str) -> Result<Option<String>> {
 
 #[test]
 fn the_doctor_finds_a_cut_link_and_one_that_loses_packets() {
-    story("doctor", 3, 1, |cluster| {
+    scenario("doctor", 3, 1, |cluster| {
         cluster.create("n1", "web", &["--replicas", "3", "--publish", "8080:80", "--detach"])?;
         cluster.runs("n1", "web", 3, 20)?;
         eventually("nothing is in the way", 20, || {
@@ -43,21 +43,21 @@ fn the_doctor_finds_a_cut_link_and_one_that_loses_packets() {
         cluster.lab.cut("n2", "n3")?;
         cluster.lab.cut("n3", "n2")?;
         eventually("the cut is named, with what is not to blame", 20, || {
-            let told = trouble(cluster, "n2", "n3")?.unwrap_or_default();
-            Ok(told.contains("although the node responds to the managers over TCP"))
+            let output = problem(cluster, "n2", "n3")?.unwrap_or_default();
+            Ok(output.contains("although the node responds to the managers over TCP"))
         })?;
-        ensure!(trouble(cluster, "n1", "n2")?.as_deref() == Some(""), "this link is whole");
+        ensure!(problem(cluster, "n1", "n2")?.as_deref() == Some(""), "this link is whole");
         cluster.lab.heal()?;
         eventually("the link is whole again", 20, || {
-            let told = trouble(cluster, "n2", "n3")?;
-            ensure!(told.as_deref() == Some(""), "it is told {told:?}");
+            let output = problem(cluster, "n2", "n3")?;
+            ensure!(output.as_deref() == Some(""), "it is told {output:?}");
             Ok(true)
         })?;
 
         cluster.lab.link("n1", "n2", Link { loss: 1_000, ..Link::default() })?;
         eventually("one lost packet in ten is told", 20, || {
-            let told = trouble(cluster, "n1", "n2")?;
-            ensure!(told.as_ref().is_some_and(|told| told.starts_with("packet loss")), "{told:?}");
+            let output = problem(cluster, "n1", "n2")?;
+            ensure!(output.as_ref().is_some_and(|output| output.starts_with("packet loss")), "{output:?}");
             Ok(true)
         })?;
         Ok(())

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::cluster::{self, Cluster, Task, container, eventually, fact, get, inside, story, told};
+use crate::cluster::{self, Cluster, Task, container, eventually, fact, get, inside, scenario, told};
 use crate::image::{archive, entry};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -55,14 +55,14 @@ fn while_asked(address: Ipv4Addr, port: u16, act: impl FnOnce() -> Result<()>) -
 
 #[test]
 fn an_unhealthy_task_is_replaced_and_the_others_stay() {
-    story("ill", 2, 1, |cluster| {
+    scenario("ill", 2, 1, |cluster| {
         // The delay is long enough to see the other task answer alone.
         let web = ["--replicas", "2", "--publish", "8080:80", "--restart-delay", "2s"];
         cluster.create("n1", "web", &[&web[..], &CHECK].concat())?;
         let before = cluster.runs("n1", "web", 2, 1)?;
         ensure!(before.iter().all(|task| task.current_state.ends_with("(healthy)")), "{}", told(&before));
-        let shown = cluster.ok("n1", &["service", "inspect", "--pretty", "web"])?;
-        ensure!(shown.contains("http /healthz:80"), "{shown}");
+        let rendered = cluster.ok("n1", &["service", "inspect", "--pretty", "web"])?;
+        ensure!(rendered.contains("http /healthz:80"), "{rendered}");
 
         let (ill, well) = (&before[0], &before[1]);
         let began = Instant::now();
@@ -120,7 +120,7 @@ fn an_unhealthy_task_is_replaced_and_the_others_stay() {
 
 #[test]
 fn an_update_waits_for_health_and_says_how_it_ended() {
-    story("heal", 1, 1, |cluster| {
+    scenario("heal", 1, 1, |cluster| {
         let web = ["--replicas", "2", "--publish", "8080:80", "--update-monitor", "1s"];
         cluster.create("n1", "web", &[&web[..], &["--update-order", "start-first"], &CHECK].concat())?;
         let before = cluster.runs("n1", "web", 2, 1)?;
@@ -177,7 +177,7 @@ fn an_update_waits_for_health_and_says_how_it_ended() {
 
 #[test]
 fn a_task_that_is_not_ready_is_left_alone_and_goes_on() {
-    story("ready", 2, 1, |cluster| {
+    scenario("ready", 2, 1, |cluster| {
         let ready = ["--ready-http", "/healthz:80", "--ready-interval", "200ms", "--ready-retries", "2"];
         cluster.create("n1", "web", &[&["--replicas", "2", "--publish", "8080:80"][..], &ready].concat())?;
         let tasks = cluster.runs("n1", "web", 2, 1)?;
@@ -213,7 +213,7 @@ fn with_health_check(name: &str, check: &Value) -> Result<Vec<u8>> {
 
 #[test]
 fn an_images_own_health_check_is_asked_unless_the_service_says_otherwise() {
-    story("image", 1, 1, |cluster| {
+    scenario("image", 1, 1, |cluster| {
         let dir = tempfile::tempdir_in(cluster.state("n1"))?;
         let made = dir.path().join("made.tar");
         for (name, program, retries) in [("well:1", "/rswarm", 3), ("ill:1", "/nothing", 1)] {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::{Cluster, eventually, story};
+use crate::cluster::{Cluster, eventually, scenario};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
@@ -23,18 +23,18 @@ fn has(text: &str, parts: &[&str]) -> Result<()> {
 
 #[test]
 fn a_cluster_explains_its_tasks_lists_events_and_applies_plans() {
-    story("insight", 3, 2, |cluster| {
+    scenario("insight", 3, 2, |cluster| {
         cluster.create("n1", "web", &["--replicas", "2", "--detach"])?;
         cluster.runs("n1", "web", 2, 20)?;
 
         // The reason for a task's node, and the task's history, from a manager that may not lead.
-        let told = explained(cluster, "n2", &["web.1"])?;
-        has(told["Summary"].as_str().unwrap_or_default(), &["is running on n"])?;
-        ensure!(told["Placement"]["Rank"] == 1 && told["Placement"]["Of"] == 3, "{told}");
-        let history = told["History"].as_array().context("a history")?;
+        let output = explained(cluster, "n2", &["web.1"])?;
+        has(output["Summary"].as_str().unwrap_or_default(), &["is running on n"])?;
+        ensure!(output["Placement"]["Rank"] == 1 && output["Placement"]["Of"] == 3, "{output}");
+        let history = output["History"].as_array().context("a history")?;
         let whats: Vec<&str> = history.iter().filter_map(|past| past["What"].as_str()).collect();
         ensure!(whats.first() == Some(&"created") && whats.last() == Some(&"running"), "{whats:?}");
-        ensure!(history.iter().all(|past| past["Index"].as_u64() > Some(0)), "{told}");
+        ensure!(history.iter().all(|past| past["Index"].as_u64() > Some(0)), "{output}");
         let text = cluster.ok("n1", &["why", "web.1"])?;
         has(
             &text,
@@ -46,17 +46,17 @@ fn a_cluster_explains_its_tasks_lists_events_and_applies_plans() {
         cluster.create("n1", "big", &big)?;
         eventually("the task says why it waits", 10, || {
             let text = cluster.ok("n1", &["why", "big.1"])?;
-            let refused = [
+            let rejected = [
                 "is waiting for a suitable node",
                 "does not hold on 1 node",
                 "insufficient memory on 2 nodes",
             ];
-            has(&text, &refused)?;
+            has(&text, &rejected)?;
             has(&text, &["closest match: n", "lacks "])?;
             Ok(true)
         })?;
         cluster.ok("n1", &["service", "rm", "big"])?;
-        let nobody = cluster.refused("n1", &["why", "wbe"])?;
+        let nobody = cluster.rejected("n1", &["why", "wbe"])?;
         has(&nobody, &["no such task, service or node: wbe", "did you mean `web`?"])?;
 
         // Events are the same on every manager, in Docker's form; a worker names the managers to ask.
@@ -71,12 +71,12 @@ fn a_cluster_explains_its_tasks_lists_events_and_applies_plans() {
             &cluster.ok("n1", &["events", "--filter", "type=service"])?,
             &["service create", "name=big", "service remove"],
         )?;
-        has(&cluster.refused("n3", &["events"])?, &["is a worker", "run the command on a manager"])?;
+        has(&cluster.rejected("n3", &["events"])?, &["is a worker", "run the command on a manager"])?;
 
         // A dry run shows a change and makes none of it.
-        let told = cluster.ok("n1", &["service", "scale", "--dry-run", "web=3"])?;
+        let output = cluster.ok("n1", &["service", "scale", "--dry-run", "web=3"])?;
         has(
-            &told,
+            &output,
             &["deploy.replicas: 2 → 3", "web.3", "starts", "2 tasks stay unchanged", "Nothing was changed"],
         )?;
         ensure!(cluster.runs("n1", "web", 2, 5)?.len() == 2);
@@ -98,8 +98,8 @@ fn a_cluster_explains_its_tasks_lists_events_and_applies_plans() {
         // A plan is refused as a whole when the cluster has changed in a way that matters.
         cluster.ok("n1", &["node", "update", "--plan-out", path, "--availability", "drain", "n3"])?;
         cluster.ok("n1", &["service", "scale", "--detach", "web=4"])?;
-        let refused = cluster.refused("n1", &["service", "apply-plan", path])?;
-        has(&refused, &["the plan is out of date: ", "--dry-run"])?;
+        let rejected = cluster.rejected("n1", &["service", "apply-plan", path])?;
+        has(&rejected, &["the plan is out of date: ", "--dry-run"])?;
         ensure!(cluster.of_node("n1", "n3", "Availability")? == "Active");
         Ok(())
     });

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::{Cluster, Task, container, eventually, story, told};
+use crate::cluster::{Cluster, Task, container, eventually, scenario, told};
 use anyhow::{Context, Result, ensure};
 
 /// The line of a service in `service ls`: its mode, and how many of its tasks run.
@@ -26,7 +26,7 @@ fn becomes(cluster: &Cluster, service: &str, wanted: &str, seconds: u64) -> Resu
 
 #[test]
 fn a_job_runs_to_its_end_and_a_global_service_is_everywhere() {
-    story("modes", 3, 1, |cluster| {
+    scenario("modes", 3, 1, |cluster| {
         // One task on each node; a drained node loses its task, and gets one again when it is active.
         cluster.create("n1", "agent", &["--mode", "global"])?;
         let tasks = cluster.runs("n1", "agent", 3, 20)?;
@@ -37,7 +37,7 @@ fn a_job_runs_to_its_end_and_a_global_service_is_everywhere() {
         becomes(cluster, "agent", "global 2/2", 10)?;
         cluster.ok("n1", &["node", "update", "--availability", "active", "n3"])?;
         becomes(cluster, "agent", "global 3/3", 10)?;
-        cluster.refuses("n1", &["service", "scale", "agent=5"], "is global and cannot be scaled")?;
+        cluster.rejects("n1", &["service", "scale", "agent=5"], "is global and cannot be scaled")?;
 
         // The command returns when all tasks have completed; with `--force`, they run again.
         let job = ["service", "create", "--name", "pack", "--mode", "replicated-job", "--replicas", "3"];
@@ -66,7 +66,7 @@ fn completed(cluster: &Cluster, service: &str) -> Result<BTreeSet<String>> {
 
 #[test]
 fn a_fenced_task_stops_before_its_replacement_starts() {
-    story("fence", 3, 1, |cluster| {
+    scenario("fence", 3, 1, |cluster| {
         let away = ["--constraint", "node.hostname!=n1"];
         cluster.create("n1", "db", &[&["--on-node-loss", "fence"], &away[..]].concat())?;
         cluster.create("n1", "web", &[&["--mode", "global"], &away[..]].concat())?;

@@ -47,8 +47,8 @@ fn libraries(files: &[PathBuf]) -> Result<Vec<PathBuf>> {
         let name = path.to_string_lossy();
         name.contains("/bin/") || name.contains("/sbin/") || name.contains(".so")
     };
-    let told = printed(Command::new("ldd").args(files.iter().filter(is_code)))?;
-    let paths = told.lines().filter_map(|line| line.split_whitespace().find(|word| word.starts_with('/')));
+    let output = printed(Command::new("ldd").args(files.iter().filter(is_code)))?;
+    let paths = output.lines().filter_map(|line| line.split_whitespace().find(|word| word.starts_with('/')));
     Ok(paths.filter(|path| !path.ends_with(':')).map(PathBuf::from).collect())
 }
 

@@ -3,7 +3,7 @@
 //!
 //! Needs root; skipped without it.
 
-use crate::cluster::{Cluster, container, eventually, get, inside, lookup, story};
+use crate::cluster::{Cluster, container, eventually, get, inside, lookup, scenario};
 use anyhow::{Result, ensure};
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 fn is_refused(pid: i32, service: &str) -> Result<bool> {
     let address = inside(pid, || lookup(service))?[0];
     let began = Instant::now();
-    let answer = inside(pid, || get(address, 80, "/"));
-    let words = answer.map_or_else(|error| format!("{error:#}"), |body| format!("answered: {body}"));
-    Ok(words.contains("efused") && began.elapsed() < Duration::from_secs(1))
+    let response = inside(pid, || get(address, 80, "/"));
+    let message = response.map_or_else(|error| format!("{error:#}"), |body| format!("answered: {body}"));
+    Ok(message.contains("efused") && began.elapsed() < Duration::from_secs(1))
 }
 
 /// The verdict of `network can`, after a check that the exit code agrees.
@@ -29,7 +29,7 @@ fn can(cluster: &Cluster, words: &[&str]) -> Result<String> {
 
 #[test]
 fn a_policy_is_changed_while_tasks_run_and_can_says_why() {
-    story("policy", 2, 1, |cluster| {
+    scenario("policy", 2, 1, |cluster| {
         cluster.ok("n1", &["network", "create", "--isolated", "back"])?;
         let create = |name: &str, node: &str, options: &[&str]| {
             let place = format!("node.hostname=={node}");
@@ -51,10 +51,10 @@ fn a_policy_is_changed_while_tasks_run_and_can_says_why() {
         for pid in [web, near] {
             eventually("db is refused", 10, || is_refused(pid, "db"))?;
         }
-        let told = can(cluster, &["web", "db:80"])?;
+        let output = can(cluster, &["web", "db:80"])?;
         ensure!(
-            told == "no: network back is isolated, and db allows nobody, not web to port 80/tcp",
-            "{told}"
+            output == "no: network back is isolated, and db allows nobody, not web to port 80/tcp",
+            "{output}"
         );
 
         // A rule for one client.
@@ -65,8 +65,8 @@ fn a_policy_is_changed_while_tasks_run_and_can_says_why() {
         };
         eventually("web reaches db", 10, || reach(web))?;
         ensure!(is_refused(near, "db")? && is_refused(web, "near")?, "and nobody else does");
-        let told = can(cluster, &["web", "db:80"])?;
-        ensure!(told == "yes: on network back, db allows web:80/tcp", "{told}");
+        let output = can(cluster, &["web", "db:80"])?;
+        ensure!(output == "yes: on network back, db allows web:80/tcp", "{output}");
 
         // The network is opened: db keeps its rules, and the others are open.
         cluster.ok("n1", &["network", "update", "--isolated=false", "back"])?;

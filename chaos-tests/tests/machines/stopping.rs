@@ -2,7 +2,7 @@
 //!
 //! Needs root; skipped without it.
 
-use crate::cluster::{Cluster, Task, container, eventually, story, told};
+use crate::cluster::{Cluster, Task, container, eventually, scenario, told};
 use anyhow::{Context, Result, ensure};
 
 /// Creates a service on n2, which does not lead, whose program ignores SIGTERM and has an hour to stop.
@@ -32,7 +32,7 @@ fn is_gone(task: &Task) -> Result<()> {
 
 #[test]
 fn a_killed_task_has_failed_and_is_replaced() {
-    story("kill", 2, 1, |cluster| {
+    scenario("kill", 2, 1, |cluster| {
         let first = create_stubborn(cluster, "1")?.remove(0);
         cluster.ok("n1", &["kill", "--signal", "SIGTERM", "web.1"])?;
         is_stopping(cluster, &first)?;
@@ -49,15 +49,15 @@ fn a_killed_task_has_failed_and_is_replaced() {
             Ok(tasks.iter().any(|task| task.id != first.id && task.runs()))
         })?;
 
-        cluster.refuses("n1", &["kill", "--signal", "NOTHING", "web.1"], "invalid signal")?;
-        cluster.refuses("n1", &["kill", &first.id], "is not running")?;
+        cluster.rejects("n1", &["kill", "--signal", "NOTHING", "web.1"], "invalid signal")?;
+        cluster.rejects("n1", &["kill", &first.id], "is not running")?;
         Ok(())
     });
 }
 
 #[test]
 fn a_shorter_grace_period_counts_for_tasks_that_are_stopping() {
-    story("grace", 2, 1, |cluster| {
+    scenario("grace", 2, 1, |cluster| {
         let tasks = create_stubborn(cluster, "2")?;
         cluster.ok("n1", &["service", "scale", "--detach", "web=0"])?;
         tasks.iter().try_for_each(|task| is_stopping(cluster, task))?;
@@ -68,7 +68,7 @@ fn a_shorter_grace_period_counts_for_tasks_that_are_stopping() {
 
 #[test]
 fn tasks_of_a_removed_service_need_not_be_waited_for() {
-    story("rmkill", 2, 1, |cluster| {
+    scenario("rmkill", 2, 1, |cluster| {
         let tasks = create_stubborn(cluster, "2")?;
         cluster.ok("n1", &["service", "rm", "--detach", "web"])?;
         cluster.ok("n1", &["kill", "web.1"])?;
@@ -77,7 +77,7 @@ fn tasks_of_a_removed_service_need_not_be_waited_for() {
         left.iter().try_for_each(|task| is_stopping(cluster, task))?;
         cluster.ok("n1", &["service", "rm", "--stop-grace-period", "1s", "web"])?;
         left.into_iter().try_for_each(is_gone)?;
-        cluster.refuses("n1", &["service", "rm", "--stop-grace-period", "1s", "web"], "no such service")?;
+        cluster.rejects("n1", &["service", "rm", "--stop-grace-period", "1s", "web"], "no such service")?;
         Ok(())
     });
 }

@@ -5,7 +5,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use crate::cluster::{self, Cluster, container, eventually, story};
+use crate::cluster::{self, Cluster, container, eventually, scenario};
 use anyhow::{Context, Result, ensure};
 
 /// Stops a node's daemon and deletes its state, as if the machine had been installed anew.
@@ -19,14 +19,14 @@ fn raze(cluster: &Cluster, node: &str) -> Result<()> {
 }
 
 /// Finds the indented line with this beginning.
-fn announced(said: &str, beginning: &str) -> Result<String> {
-    let line = said.lines().map(str::trim).find(|line| line.starts_with(beginning));
-    Ok(line.with_context(|| format!("{beginning} is not announced: {said}"))?.to_string())
+fn announced(output: &str, beginning: &str) -> Result<String> {
+    let line = output.lines().map(str::trim).find(|line| line.starts_with(beginning));
+    Ok(line.with_context(|| format!("{beginning} is not announced: {output}"))?.to_string())
 }
 
 #[test]
 fn a_cluster_that_was_lost_as_a_whole_is_made_again_from_its_backup_on_another_machine() {
-    story("backup", 4, 3, |cluster| {
+    scenario("backup", 4, 3, |cluster| {
         let base = cluster.lab.directory().to_owned();
         let place = |name: &str| base.join(name).to_string_lossy().into_owned();
         let (file, key) = (place("cluster.backup"), place("key"));
@@ -36,19 +36,19 @@ fn a_cluster_that_was_lost_as_a_whole_is_made_again_from_its_backup_on_another_m
         // Any manager can make a backup, a worker cannot, and a failed backup leaves no file.
         let leader = cluster.leader("n1")?;
         let follower = ["n1", "n2", "n3"].into_iter().find(|node| *node != leader).context("one follows")?;
-        cluster.refuses("n4", &["backup", "-o", &file], "on a manager")?;
-        cluster.refuses("n1", &["backup", "-o", &place("no/such/place")], "cannot write")?;
+        cluster.rejects("n4", &["backup", "-o", &file], "on a manager")?;
+        cluster.rejects("n1", &["backup", "-o", &place("no/such/place")], "cannot write")?;
         cluster.write(&leader, "last")?;
         // The machine for the restored cluster is none of the lost one's nodes.
         raze(cluster, "n4")?;
         cluster.ok("n1", &["node", "rm", "--force", "n4"])?;
-        let said = cluster.ok(follower, &["backup", "-o", &file])?;
+        let output = cluster.ok(follower, &["backup", "-o", &file])?;
         ensure!(fs::metadata(&file)?.permissions().mode() & 0o777 == 0o600, "it is its owner's alone");
-        fs::write(&key, announced(&said, "RSWKEY-1-")?)?;
+        fs::write(&key, announced(&output, "RSWKEY-1-")?)?;
         let left: Vec<_> = fs::read_dir(&base)?.flatten().map(|file| file.file_name()).collect();
         ensure!(!left.iter().any(|name| name.to_string_lossy().starts_with(".cluster")), "{left:?}");
         let restore = ["restore", &file, "--recovery-key-file", &key];
-        cluster.refuses("n1", &restore, "already part of a cluster")?;
+        cluster.rejects("n1", &restore, "already part of a cluster")?;
         cluster.write(&leader, "after-the-backup")?;
 
         // All nodes are lost, except for n2, which comes back later.
@@ -62,21 +62,21 @@ fn a_cluster_that_was_lost_as_a_whole_is_made_again_from_its_backup_on_another_m
         fs::write(&cut, &bytes[..bytes.len() - 1])?;
         fs::write(&other, format!("RSWKEY-1-{:0>50}", "1"))?;
         let newer = concat!(env!("CARGO_MANIFEST_DIR"), "/../proto/tests/data/backups/newer-version.backup");
-        for (file, key, words) in [
+        for (file, key, message) in [
             (cut.as_str(), key.as_str(), "is truncated"),
             (&file, &other, "wrong recovery key for this backup"),
             (newer, &key, "written by rswarm 999.1.0"),
         ] {
-            let refused = cluster.refused("n4", &["restore", file, "--recovery-key-file", key])?;
-            ensure!(refused.contains(words), "{words} is not in: {refused}");
+            let rejected = cluster.rejected("n4", &["restore", file, "--recovery-key-file", key])?;
+            ensure!(rejected.contains(message), "{message} is not in: {rejected}");
             let state = cluster.state("n4");
-            ensure!(!state.join("identity.json").exists() && !state.join("raft.seat").exists(), "{words}");
-            ensure!(cluster.ok("n4", &["status"])?.contains("not part of a cluster"), "{words}");
+            ensure!(!state.join("identity.json").exists() && !state.join("raft.seat").exists(), "{message}");
+            ensure!(cluster.ok("n4", &["status"])?.contains("not part of a cluster"), "{message}");
         }
 
-        let said = cluster.ok("n4", &restore)?;
-        ensure!(said.contains("in epoch ") && said.contains("its only manager"), "{said}");
-        ensure!(cluster.services("n4")? == ["last", "web"], "it is as it was then: {said}");
+        let output = cluster.ok("n4", &restore)?;
+        ensure!(output.contains("in epoch ") && output.contains("its only manager"), "{output}");
+        ensure!(cluster.services("n4")? == ["last", "web"], "it is as it was then: {output}");
         // The image has to be made again.
         eventually("the service runs again", 90, || {
             let now = cluster.running("n4", "web")?;
@@ -94,10 +94,10 @@ fn a_cluster_that_was_lost_as_a_whole_is_made_again_from_its_backup_on_another_m
 
         // A manager of the lost cluster comes back with its log, but leads no second cluster.
         cluster.lab.start("n2")?;
-        cluster.refused("n2", &["service", "create", "--detach", "rswarm/demo"])?;
-        let said = cluster.ok("n2", &["rejoin", &address])?;
-        ensure!(said.contains("as a manager"), "{said}");
-        cluster.refuses("n2", &["rejoin", "nonsense"], "invalid manager address")?;
+        cluster.rejected("n2", &["service", "create", "--detach", "rswarm/demo"])?;
+        let output = cluster.ok("n2", &["rejoin", &address])?;
+        ensure!(output.contains("as a manager"), "{output}");
+        cluster.rejects("n2", &["rejoin", "nonsense"], "invalid manager address")?;
         eventually("three managers vote", 20, || {
             Ok(cluster.ok("n2", &["status"])?.contains("3 of 3 managers"))
         })?;
@@ -109,7 +109,7 @@ fn a_cluster_that_was_lost_as_a_whole_is_made_again_from_its_backup_on_another_m
 
 #[test]
 fn a_worker_whose_managers_are_gone_rejoins_the_restored_cluster_with_its_containers() {
-    story("rejoined", 3, 1, |cluster| {
+    scenario("rejoined", 3, 1, |cluster| {
         let base = cluster.lab.directory().to_owned();
         let place = |name: &str| base.join(name).to_string_lossy().into_owned();
         let (file, passphrase) = (place("cluster.backup"), place("passphrase"));
@@ -124,10 +124,10 @@ fn a_worker_whose_managers_are_gone_rejoins_the_restored_cluster_with_its_contai
         raze(cluster, "n3")?;
 
         let restore = ["restore", &file, "--passphrase-file", &passphrase];
-        let said = cluster.ok("n3", &restore)?;
-        let rejoin = announced(&said, "rswarm rejoin ")?;
-        let said = cluster.ok("n2", &rejoin.split(' ').skip(1).collect::<Vec<_>>())?;
-        ensure!(said.contains("as a worker"), "{said}");
+        let output = cluster.ok("n3", &restore)?;
+        let rejoin = announced(&output, "rswarm rejoin ")?;
+        let output = cluster.ok("n2", &rejoin.split(' ').skip(1).collect::<Vec<_>>())?;
+        ensure!(output.contains("as a worker"), "{output}");
         cluster.runs("n3", "web", 3, 40)?;
         ensure!(container(&own.id)? == process, "what ran there runs on");
         // The node keeps the new managers' addresses.

@@ -178,7 +178,7 @@ fn a_leader_whose_disk_is_full_hands_over_and_writes_and_containers_go_on() {
 
 #[test]
 fn stale_reads_work_without_a_quorum_and_show_their_age() {
-    cluster::story("stale", 3, 3, |cluster| {
+    cluster::scenario("stale", 3, 3, |cluster| {
         let make = |name: &str| {
             let words = ["service", "create", "--detach", "--name", name, "--replicas", "0", "rswarm/demo"];
             cluster.ok("n1", &words)
@@ -198,21 +198,21 @@ fn stale_reads_work_without_a_quorum_and_show_their_age() {
             let number = |name: &str| stale[name].as_u64().with_context(|| format!("no {name} in {printed}"));
             Ok((number("Index")?, number("UnheardMs")?))
         };
-        let (index, unheard) = ages("n3")?;
-        ensure!(index > 0 && unheard < 1000, "{index}, {unheard} ms");
+        let (index, staleness) = ages("n3")?;
+        ensure!(index > 0 && staleness < 1000, "{index}, {staleness} ms");
 
         for node in ["n1", "n2"] {
             cluster.lab.kill(node)?;
         }
         eventually("nothing is read by default", 20, || {
-            let refused = cluster.refused("n3", &["service", "ls"])?;
-            Ok(refused.contains("no leader"))
+            let rejected = cluster.rejected("n3", &["service", "ls"])?;
+            Ok(rejected.contains("no leader"))
         })?;
         let stale = cluster.rswarm("n3", &["--stale", "service", "ls"])?;
         ensure!(stale.code == 0 && stale.stdout.contains("before"), "{} {}", stale.stdout, stale.stderr);
         ensure!(stale.stderr.contains("Stale:") && stale.stderr.contains(" s ago"), "{}", stale.stderr);
-        let (later, unheard) = ages("n3")?;
-        ensure!(later >= index && unheard > 1000, "{later}, {unheard} ms");
+        let (later, staleness) = ages("n3")?;
+        ensure!(later >= index && staleness > 1000, "{later}, {staleness} ms");
         for words in [
             &["node", "ls"][..],
             &["node", "ps", "self"],
@@ -222,7 +222,7 @@ fn stale_reads_work_without_a_quorum_and_show_their_age() {
         ] {
             cluster.ok("n3", &[&["--stale"], words].concat())?;
         }
-        cluster.refuses("n3", &["--stale", "service", "rm", "before"], "--stale only applies to")?;
+        cluster.rejects("n3", &["--stale", "service", "rm", "before"], "--stale only applies to")?;
         Ok(())
     });
 }
@@ -259,7 +259,7 @@ fn swallow_an_answer(
 
 #[test]
 fn a_command_is_carried_out_once_if_its_answer_is_lost() {
-    cluster::story("lost-answer", 1, 1, |cluster| {
+    cluster::scenario("lost-answer", 1, 1, |cluster| {
         let pid = daemons(cluster, "n1")?.into_iter().next().context("it has a daemon")?;
         let daemon = PathBuf::from(format!("/proc/{pid}/root/run/rswarm/rswarm.sock"));
         let dir = tempfile::tempdir()?;
@@ -281,9 +281,9 @@ fn a_command_is_carried_out_once_if_its_answer_is_lost() {
         })??;
         // Without a request id, the repeated request would fail because the service exists.
         ensure!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
-        let told = String::from_utf8_lossy(&ran.stdout).trim().to_owned();
+        let output = String::from_utf8_lossy(&ran.stdout).trim().to_owned();
         let known = cluster.ok("n1", &["service", "ls", "-q"])?;
-        ensure!(known.trim() == told, "{told} was answered, {known} is there");
+        ensure!(known.trim() == output, "{output} was answered, {known} is there");
         Ok(())
     });
 }

@@ -4,7 +4,7 @@
 
 use std::{fs, path::Path};
 
-use crate::cluster::{self, Cluster, container, eventually, story};
+use crate::cluster::{self, Cluster, container, eventually, scenario};
 use anyhow::{Context, Result, ensure};
 
 /// Whether a node's status reports all managers as reachable.
@@ -16,21 +16,22 @@ fn whole(cluster: &Cluster, node: &str, managers: usize) -> Result<bool> {
 
 #[test]
 fn a_survivor_goes_on_alone_and_the_old_managers_rejoin_it() {
-    story("forced", 4, 3, |cluster| {
+    scenario("forced", 4, 3, |cluster| {
         cluster.ok("n1", &["node", "update", "--availability", "drain", "n4"])?;
         cluster.create("n1", "web", &["--replicas", "3"])?;
         let before = cluster.runs("n1", "web", 3, 20)?;
         let own = before.iter().find(|task| task.node == "n1").context("one runs on n1")?;
         let process = container(&own.id)?;
-        cluster.refuses("n1", &["init", "--force-new-cluster"], "has a leader")?;
+        cluster.rejects("n1", &["init", "--force-new-cluster"], "has a leader")?;
 
         for node in ["n2", "n3"] {
             cluster.lab.kill(node)?;
         }
         eventually("the last one says who is missing and what to type", 20, || {
             let status = cluster.ok("n1", &["status"])?;
-            for words in ["LOST", "1 of 3 managers", "manager n2 (", "manager n3 (", "--force-new-cluster"] {
-                ensure!(status.contains(words), "{words} is not in: {status}");
+            for message in ["LOST", "1 of 3 managers", "manager n2 (", "manager n3 (", "--force-new-cluster"]
+            {
+                ensure!(status.contains(message), "{message} is not in: {status}");
             }
             Ok(true)
         })?;
@@ -38,14 +39,14 @@ fn a_survivor_goes_on_alone_and_the_old_managers_rejoin_it() {
             let status = cluster.ok("n4", &["status"])?;
             let missing = ["n2", "n3"].map(|node| cluster.address(node));
             for address in missing {
-                let words = format!("manager {}:2377 has not responded", address?);
-                ensure!(status.contains(&words), "{words} is not in: {status}");
+                let message = format!("manager {}:2377 has not responded", address?);
+                ensure!(status.contains(&message), "{message} is not in: {status}");
             }
             ensure!(status.contains("LOST") && status.contains("--force-new-cluster"), "{status}");
             Ok(true)
         })?;
-        let said = cluster.ok("n1", &["init", "--force-new-cluster"])?;
-        ensure!(said.contains("epoch 2") && said.contains("rswarm rejoin"), "{said}");
+        let output = cluster.ok("n1", &["init", "--force-new-cluster"])?;
+        ensure!(output.contains("epoch 2") && output.contains("rswarm rejoin"), "{output}");
         cluster.write("n1", "after")?;
         ensure!(container(&own.id)? == process, "what ran on the survivor runs on");
         eventually("the tasks of the lost nodes run on the survivor", 30, || {
@@ -64,7 +65,7 @@ fn a_survivor_goes_on_alone_and_the_old_managers_rejoin_it() {
                 ensure!(status.contains("epoch 2") && status.contains("rswarm rejoin"), "{status}");
                 Ok(true)
             })?;
-            cluster.refuses(node, &["service", "create", "--detach", "rswarm/demo"], "rswarm rejoin")?;
+            cluster.rejects(node, &["service", "create", "--detach", "rswarm/demo"], "rswarm rejoin")?;
         }
         // Also after a restart, without the survivor.
         cluster.lab.daemon_kill("n2")?;
@@ -72,15 +73,15 @@ fn a_survivor_goes_on_alone_and_the_old_managers_rejoin_it() {
         eventually("n2 remembers that it is outdated", 20, || {
             Ok(cluster.ok("n2", &["status"])?.contains("rswarm rejoin"))
         })?;
-        cluster.refuses("n2", &["init", "--force-new-cluster"], "rswarm rejoin")?;
+        cluster.rejects("n2", &["init", "--force-new-cluster"], "rswarm rejoin")?;
         ensure!(cluster.services("n1")? == ["after", "web"], "they changed nothing");
 
         for (node, managers) in [("n2", 2), ("n3", 3)] {
-            let said = cluster.ok(node, &["rejoin"])?;
-            ensure!(said.contains("as a manager"), "{said}");
+            let output = cluster.ok(node, &["rejoin"])?;
+            ensure!(output.contains("as a manager"), "{output}");
             eventually(&format!("{managers} managers vote"), 20, || whole(cluster, "n1", managers))?;
         }
-        cluster.refuses("n3", &["rejoin"], "already")?;
+        cluster.rejects("n3", &["rejoin"], "already")?;
 
         // The managers that have rejoined are full members.
         cluster.lab.kill("n1")?;
@@ -95,7 +96,7 @@ fn a_survivor_goes_on_alone_and_the_old_managers_rejoin_it() {
 
 #[test]
 fn a_worker_leaves_a_leader_that_has_lost_the_other_managers() {
-    story("forsaken", 4, 3, |cluster| {
+    scenario("forsaken", 4, 3, |cluster| {
         cluster.create("n1", "web", &["--replicas", "1", "--constraint", "node.hostname==n4"])?;
         let before = cluster.runs("n1", "web", 1, 20)?;
         let process = container(&before[0].id)?;
@@ -137,7 +138,7 @@ fn flip_a_bit(raft: &Path) -> Result<()> {
 
 #[test]
 fn a_manager_with_a_damaged_or_wiped_log_is_made_whole_by_the_others() {
-    story("damaged", 3, 3, |cluster| {
+    scenario("damaged", 3, 3, |cluster| {
         cluster.create("n1", "web", &["--replicas", "3"])?;
         let before = cluster.runs("n1", "web", 3, 20)?;
         let leader = cluster.leader("n1")?;
@@ -147,7 +148,7 @@ fn a_manager_with_a_damaged_or_wiped_log_is_made_whole_by_the_others() {
         let raft = cluster.state(victim).join("raft");
 
         for (how, service) in [("is corrupt", "damaged"), ("is missing", "gone")] {
-            let seat = fs::read_to_string(cluster.state(victim).join("raft.seat"))?;
+            let member_id = fs::read_to_string(cluster.state(victim).join("raft.seat"))?;
             cluster.lab.daemon_kill(victim)?;
             match service {
                 "damaged" => flip_a_bit(&raft)?,
@@ -156,7 +157,7 @@ fn a_manager_with_a_damaged_or_wiped_log_is_made_whole_by_the_others() {
             cluster.lab.daemon_start(victim)?;
             eventually(&format!("{victim} has another seat and its vote"), 40, || {
                 let now = fs::read_to_string(cluster.state(victim).join("raft.seat"))?;
-                ensure!(now != seat, "it still has the seat {seat}");
+                ensure!(now != member_id, "it still has the seat {member_id}");
                 Ok(whole(cluster, victim, 3)? && whole(cluster, &leader, 3)?)
             })?;
             let log = fs::read_to_string(cluster.lab.node(victim).log())?;

@@ -3,7 +3,7 @@
 //!
 //! Needs root; skipped without it.
 
-use crate::cluster::{Cluster, eventually, story};
+use crate::cluster::{Cluster, eventually, scenario};
 use anyhow::{Context, Result};
 use rswarm_netoverlay::device::link::{Links, Route};
 use rswarm_netoverlay::device::netns::Netns;
@@ -40,7 +40,7 @@ fn each_may_be_lost(cluster: &Cluster, managers: &[&str]) -> Result<()> {
 
 #[test]
 fn after_a_rotation_and_restarts_any_manager_may_be_lost() {
-    story("rotated", 3, 3, |cluster| {
+    scenario("rotated", 3, 3, |cluster| {
         cluster.ok("n1", &["ca", "--rotate", "--timeout", "60s"])?;
         for node in ["n2", "n3"] {
             cluster.lab.daemon_stop(node)?;
@@ -56,7 +56,7 @@ fn after_a_rotation_and_restarts_any_manager_may_be_lost() {
 
 #[test]
 fn a_cluster_comes_back_by_itself_after_a_hundred_days_without_power() {
-    story("winter", 4, 3, |cluster| {
+    scenario("winter", 4, 3, |cluster| {
         let web = ["--replicas", "2", "--publish", "8080:80", "--restart-delay", "0s"];
         cluster.create("n1", "web", &web)?;
         let nodes = ["n1", "n2", "n3", "n4"];
@@ -84,7 +84,7 @@ fn a_cluster_comes_back_by_itself_after_a_hundred_days_without_power() {
 
 #[test]
 fn a_single_machine_comes_back_by_itself_after_a_year() {
-    story("year", 1, 1, |cluster| {
+    scenario("year", 1, 1, |cluster| {
         cluster.create("n1", "web", &["--publish", "8080:80", "--restart-delay", "0s"])?;
         cluster.lab.kill("n1")?;
         cluster.lab.set_clock("n1", 365 * DAY_MS)?;
@@ -122,7 +122,7 @@ fn readdress(cluster: &Cluster, node: &str, to: Ipv4Addr) -> Result<()> {
 
 #[test]
 fn a_manager_that_gets_another_address_goes_on_as_one() {
-    story("moved", 3, 3, |cluster| {
+    scenario("moved", 3, 3, |cluster| {
         let new = |node: &str| -> Result<Ipv4Addr> {
             let [a, b, c, d] = cluster.address(node)?.octets();
             Ok(Ipv4Addr::new(a, b, c, d + 40))
@@ -142,7 +142,7 @@ fn a_manager_that_gets_another_address_goes_on_as_one() {
 
 #[test]
 fn managers_that_all_get_other_addresses_find_one_another_by_one_command_each() {
-    story("removal", 4, 3, |cluster| {
+    scenario("removal", 4, 3, |cluster| {
         let new = |node: &str| -> Result<Ipv4Addr> {
             let [a, b, c, d] = cluster.address(node)?.octets();
             Ok(Ipv4Addr::new(a, b, c, d + 40))

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 
-use crate::cluster::{Cluster, daemons, eventually, get, inside, story};
+use crate::cluster::{Cluster, daemons, eventually, get, inside, scenario};
 use crate::packages::{self, DATA, packaged};
 use crate::{IMAGE, PACKAGES, TOOLS};
 
@@ -182,7 +182,7 @@ fn each(act: impl Fn(&Shape) -> Result<()> + Sync) -> Result<()> {
 fn projects_keep_their_data_through_their_whole_lives() {
     let files =
         packaged(&PACKAGES, &TOOLS).expect("dpkg works on Debian").expect("the packages are installed");
-    story("projects", 3, 3, |cluster| {
+    scenario("projects", 3, 3, |cluster| {
         let archive = cluster.state("n1").join("programs.tar");
         fs::write(&archive, packages::image(IMAGE, files, &[])?)?;
         cluster.ok("n1", &["image", "load", "--input", &archive.display().to_string()])?;

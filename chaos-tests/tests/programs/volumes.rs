@@ -7,7 +7,7 @@ use std::thread;
 
 use anyhow::{Result, ensure};
 
-use crate::cluster::{Cluster, eventually, story};
+use crate::cluster::{Cluster, eventually, scenario};
 use crate::packages::{self, DATA, packaged};
 
 const IMAGE: &str = "debian/postgres:1";
@@ -87,7 +87,7 @@ fn with_shop(name: &str, test: impl FnOnce(&Shop<'_>) -> Result<()>) {
         Ok(files) => files,
         Err(why) => return eprintln!("skipped: {why}"),
     };
-    story(name, 3, 1, |cluster| {
+    scenario(name, 3, 1, |cluster| {
         let (shop, file) = (Shop { cluster, rows: Cell::new(0) }, cluster.state("n1").join("postgres.tar"));
         fs::write(&file, packages::image(IMAGE, files, &[])?)?;
         shop.ok(&format!("image load --input {}", file.display()))?;
@@ -141,7 +141,7 @@ fn a_database_waits_for_its_files_instead_of_starting_empty() {
         fs::rename(&away, &data)?;
         shop.check("n2")?;
 
-        cluster.refuses("n2", &["leave"], "volume shop_data (shop_db)")?;
+        cluster.rejects("n2", &["leave"], "volume shop_data (shop_db)")?;
         cluster.ok("n2", &["leave", "--force", "--keep-volumes"])?;
         eventually("the volume is lost", 10, || Ok(shop.ok("volume ls --cluster")?.contains(" lost ")))?;
         ensure!(cluster.running("n1", "shop_db")?.is_empty(), "the database has started without its data");

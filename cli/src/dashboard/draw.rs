@@ -35,8 +35,8 @@ pub(super) fn draw(
 ) -> Vec<Line> {
     let line = |text: String, style| Line { text: text.chars().take(width).collect(), style };
     let available = height.saturating_sub(FRAME);
-    let (text, mood) = header(snapshot, now_ms);
-    let mut lines = vec![line(text, Style::DisplayStatus(mood)), line(tabs(state), Style::Plain)];
+    let (text, display_status) = header(snapshot, now_ms);
+    let mut lines = vec![line(text, Style::DisplayStatus(display_status)), line(tabs(state), Style::Plain)];
     match &state.text {
         Some(text) => {
             lines.push(line(text.heading(), Style::Bold));
@@ -51,14 +51,18 @@ pub(super) fn draw(
             let visible = &rows[first.min(rows.len())..(first + available).min(rows.len())];
             // Task errors may contain arbitrary characters.
             let is_unsafe = |next: char| next.is_control() && next != '\t';
-            let row = |row: &Row| format!("\n{} {}", sign(row.mood), row.text.replace(is_unsafe, " "));
+            let row =
+                |row: &Row| format!("\n{} {}", sign(row.display_status), row.text.replace(is_unsafe, " "));
             let table: String = visible.iter().map(row).collect();
             let table = align(&format!("  {}{table}", state.list.columns()));
             let mut aligned = table.lines().map(str::to_owned);
             lines.push(line(aligned.next().unwrap_or_default(), Style::Bold));
             lines.extend(aligned.zip(visible).enumerate().map(|(index, (text, row))| {
                 let is_selected = first + index == selected;
-                line(text, if is_selected { Style::Selected } else { Style::DisplayStatus(row.mood) })
+                line(
+                    text,
+                    if is_selected { Style::Selected } else { Style::DisplayStatus(row.display_status) },
+                )
             }));
             if rows.is_empty() {
                 lines.push(line(nothing(state, snapshot).to_owned(), Style::Plain));
@@ -73,8 +77,8 @@ pub(super) fn draw(
 /// The cluster's status line.
 fn header(snapshot: &Snapshot, now_ms: u64) -> (String, DisplayStatus) {
     let cluster = &snapshot.cluster;
-    let (text, mood) = if !cluster.trouble.is_empty() {
-        (format!("Cluster unavailable: {}", cluster.trouble), DisplayStatus::Bad)
+    let (text, display_status) = if !cluster.problem.is_empty() {
+        (format!("Cluster unavailable: {}", cluster.problem), DisplayStatus::Bad)
     } else if cluster.node.is_empty() {
         ("Loading…".to_owned(), DisplayStatus::Busy)
     } else if cluster.leaderless_since_ms != 0 {
@@ -92,7 +96,7 @@ fn header(snapshot: &Snapshot, now_ms: u64) -> (String, DisplayStatus) {
             count => (format!("{count} problems"), DisplayStatus::Bad),
         }
     };
-    (format!("{} {text}", sign(mood)), mood)
+    (format!("{} {text}", sign(display_status)), display_status)
 }
 
 /// The tab bar: each list with its key. The current one is in brackets.
@@ -137,8 +141,8 @@ fn footer(state: &State) -> String {
 }
 
 /// A symbol that conveys the status without color.
-fn sign(mood: DisplayStatus) -> char {
-    match mood {
+fn sign(display_status: DisplayStatus) -> char {
+    match display_status {
         DisplayStatus::Bad => '✖',
         DisplayStatus::Waiting => '○',
         DisplayStatus::Busy => '◐',

@@ -3,7 +3,7 @@
 use super::charts::charts;
 use crate::output::units::now_ms;
 use crate::view_model::{Events, Snapshot, Task, TaskCache, history};
-use crate::{pb, refused, why};
+use crate::{pb, rejected, why};
 use futures_util::StreamExt as _;
 use rswarm_client::{Ages, Client};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,10 +28,10 @@ pub(super) async fn watch_snapshots(mut client: Client, ages: Ages, sender: watc
     loop {
         let began = Instant::now();
         snapshot.refresh(&mut client, &ages, &events, &mut cache).await;
-        sender.send_if_modified(|shown| {
-            let has_changed = *shown != snapshot;
+        sender.send_if_modified(|rendered| {
+            let has_changed = *rendered != snapshot;
             if has_changed {
-                shown.clone_from(&snapshot);
+                rendered.clone_from(&snapshot);
             }
             has_changed
         });
@@ -67,7 +67,7 @@ impl Fetch {
         self.start(|lines| async move {
             let text = match client.insight.why(request).await {
                 Ok(response) => why::render(response.get_ref(), now_ms(), true).unwrap_or_default(),
-                Err(status) => refused(&status).to_string(),
+                Err(status) => rejected(&status).to_string(),
             };
             let _ = lines.send(text.lines().map(str::to_owned).collect()).await;
         });
@@ -82,7 +82,7 @@ impl Fetch {
             let output = match client.control.logs(request).await {
                 Ok(response) => response.into_inner(),
                 Err(status) => {
-                    let _ = lines.send(vec![refused(&status).to_string()]).await;
+                    let _ = lines.send(vec![rejected(&status).to_string()]).await;
                     return;
                 }
             };
@@ -143,6 +143,6 @@ fn line(line: Result<pb::LogLine, tonic::Status>) -> String {
     match line {
         Ok(line) if !line.note.is_empty() => format!("Note: {}", line.note),
         Ok(line) => format!("{} {}", line.task_name, String::from_utf8_lossy(&line.line)),
-        Err(status) => format!("Note: {}", refused(&status)),
+        Err(status) => format!("Note: {}", rejected(&status)),
     }
 }

@@ -48,7 +48,7 @@ pub(super) struct Row {
     pub(super) kind: &'static str,
     pub(super) id: String,
     pub(super) name: String,
-    pub(super) mood: DisplayStatus,
+    pub(super) display_status: DisplayStatus,
     /// The columns, separated by tabs.
     pub(super) text: String,
     /// The row's full details, in case the screen is too narrow for them; may be empty.
@@ -73,7 +73,10 @@ pub(super) fn rows(list: List, within: Option<&str>, snapshot: &Snapshot, now_ms
 }
 
 fn order(a: &Row, b: &Row) -> Ordering {
-    a.mood.cmp(&b.mood).then_with(|| natural(&a.name, &b.name)).then_with(|| a.id.cmp(&b.id))
+    a.display_status
+        .cmp(&b.display_status)
+        .then_with(|| natural(&a.name, &b.name))
+        .then_with(|| a.id.cmp(&b.id))
 }
 
 /// The time elapsed since `since_ms`; empty if that is unknown.
@@ -88,20 +91,26 @@ fn problems(snapshot: &Snapshot, now_ms: u64) -> Vec<Row> {
     let row = |problem: &Problem| {
         let of = if problem.name.is_empty() { &problem.of } else { &problem.name };
         let since = lasting(problem.since_ms, now_ms);
-        let mut whole = vec![problem.words.clone()];
+        let mut whole = vec![problem.message.clone()];
         if !problem.command.is_empty() {
             whole.push(format!("`{}` shows more.", problem.command));
         }
-        if !snapshot.cluster.cures.is_empty() {
+        if !snapshot.cluster.remedies.is_empty() {
             whole.extend(["", "What to do:"].map(str::to_owned));
-            whole.extend((1..).zip(&snapshot.cluster.cures).map(|(step, cure)| format!("{step}. {cure}")));
+            whole.extend(
+                (1..).zip(&snapshot.cluster.remedies).map(|(step, remedy)| format!("{step}. {remedy}")),
+            );
         }
         Row {
             kind: kind(&problem.of),
             id: problem.id.clone(),
             name: problem.name.clone(),
-            mood: if problem.severity == "warning" { DisplayStatus::Waiting } else { DisplayStatus::Bad },
-            text: format!("{of}\t{since}\t{}", problem.words),
+            display_status: if problem.severity == "warning" {
+                DisplayStatus::Waiting
+            } else {
+                DisplayStatus::Bad
+            },
+            text: format!("{of}\t{since}\t{}", problem.message),
             whole: whole.join("\n"),
             ..Row::default()
         }
@@ -124,9 +133,9 @@ fn event(event: &Event, snapshot: &Snapshot, now_ms: u64) -> Row {
         kind: if event.service.is_empty() { kind(&event.kind) } else { "task" },
         id: event.id.clone(),
         name: event.name.clone(),
-        mood: if is_bad { DisplayStatus::Bad } else { DisplayStatus::Ended },
-        text: format!("{}\t{what}\t{}\t{node}\t{}", lasting(event.at_ms, now_ms), event.name, event.words),
-        whole: format!("{what}: {}\n{}", event.name, event.words.replace(", ", "\n")),
+        display_status: if is_bad { DisplayStatus::Bad } else { DisplayStatus::Ended },
+        text: format!("{}\t{what}\t{}\t{node}\t{}", lasting(event.at_ms, now_ms), event.name, event.message),
+        whole: format!("{what}: {}\n{}", event.name, event.message.replace(", ", "\n")),
         ..Row::default()
     }
 }
@@ -143,7 +152,7 @@ fn services(snapshot: &Snapshot) -> impl Iterator<Item = Row> {
             kind: "service",
             id: id.clone(),
             name: service.name.clone(),
-            mood: service.mood,
+            display_status: service.display_status,
             text: format!("{}\t{tasks}\t{update}\t{}\t{}", service.name, service.ports, service.image),
             ..Row::default()
         }
@@ -165,8 +174,8 @@ fn tasks(snapshot: &Snapshot, within: Option<&str>, now_ms: u64) -> impl Iterato
             kind: "task",
             id: id.clone(),
             name: task.name.clone(),
-            mood: task.mood,
-            text: format!("{}\t{}\t{node}\t{since}\t{}", task.name, task.state, task.words),
+            display_status: task.display_status,
+            text: format!("{}\t{}\t{node}\t{since}\t{}", task.name, task.state, task.message),
             previous: past
                 .get(&(task.service.as_str(), task.name.as_str()))
                 .copied()
@@ -191,7 +200,7 @@ fn nodes(snapshot: &Snapshot) -> impl Iterator<Item = Row> {
             kind: "node",
             id: id.clone(),
             name: node.name.clone(),
-            mood: node.mood,
+            display_status: node.display_status,
             text: format!(
                 "{}\t{}\t{tasks}\t{} of {}\t{} of {}",
                 node.name,

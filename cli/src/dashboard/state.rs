@@ -64,7 +64,7 @@ impl State {
         let mut rows = rows(self.list, within, snapshot, now_ms);
         let filter = self.filter.to_lowercase();
         rows.retain(|row| {
-            (!self.only_bad || row.mood <= DisplayStatus::Waiting)
+            (!self.only_bad || row.display_status <= DisplayStatus::Waiting)
                 && row.text.to_lowercase().contains(&filter)
         });
         rows

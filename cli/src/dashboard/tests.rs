@@ -6,20 +6,20 @@ use expect_test::expect;
 const NOW: u64 = 1_795_216_027_000;
 
 fn picture() -> Snapshot {
-    let task = |name: &str, node: &str, mood, state: &str, words: &str| Task {
+    let task = |name: &str, node: &str, display_status, state: &str, message: &str| Task {
         name: name.into(),
         service: "s1".into(),
         node: node.into(),
-        mood,
+        display_status,
         state: state.into(),
-        words: words.into(),
+        message: message.into(),
         since_ms: NOW - 180_000,
         ..Task::default()
     };
-    let service = |name: &str, mood, running| Service {
+    let service = |name: &str, display_status, running| Service {
         name: name.into(),
         image: "nginx".into(),
-        mood,
+        display_status,
         running,
         desired: 3,
         ..Service::default()
@@ -32,13 +32,13 @@ fn picture() -> Snapshot {
         name: "web.1".into(),
         service: "s1".into(),
         node: "n1".into(),
-        words: "exitCode=1, error=\x1b[2Jout of memory".into(),
+        message: "exitCode=1, error=\x1b[2Jout of memory".into(),
     };
     Snapshot {
         cluster: Cluster {
             node: "n1".into(),
             problems: 2,
-            cures: vec!["on two: rswarm start".into()],
+            remedies: vec!["on two: rswarm start".into()],
             ..Cluster::default()
         },
         problems: vec![
@@ -47,19 +47,22 @@ fn picture() -> Snapshot {
                 of: "service".into(),
                 name: "web".into(),
                 id: "s1".into(),
-                words: "2 of 3 tasks run".into(),
+                message: "2 of 3 tasks run".into(),
                 since_ms: NOW - 180_000,
                 ..Problem::default()
             },
             Problem {
                 severity: "warning".into(),
                 of: "cluster".into(),
-                words: "one more lost manager stops all changes, because only two of three answer".into(),
+                message: "one more lost manager stops all changes, because only two of three answer".into(),
                 ..Problem::default()
             },
         ],
-        nodes: [("n1".to_owned(), Node { name: "one".into(), mood: DisplayStatus::Good, ..Node::default() })]
-            .into(),
+        nodes: [(
+            "n1".to_owned(),
+            Node { name: "one".into(), display_status: DisplayStatus::Good, ..Node::default() },
+        )]
+        .into(),
         services: [
             ("s1".to_owned(), service("web", DisplayStatus::Bad, 2)),
             ("s2".to_owned(), service("db", DisplayStatus::Good, 3)),

@@ -1,6 +1,6 @@
 //! `rswarm http import acme.json`: imports Traefik's certificates, so that a migration need not obtain new ones.
 
-use crate::{Context, Failure, pb, refused};
+use crate::{Context, Failure, pb};
 use anyhow::{Context as _, Result};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -78,7 +78,8 @@ impl Import {
                     rejected.push(host);
                 }
                 Err(status) => {
-                    return Err(refused(&status)).context(format!("cannot store the certificate for {host}"));
+                    return Err(crate::rejected(&status))
+                        .context(format!("cannot store the certificate for {host}"));
                 }
             }
         }

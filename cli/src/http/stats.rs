@@ -71,16 +71,21 @@ impl Stats {
 
 /// Totals across all nodes, and warnings about unresponsive nodes.
 async fn ask(client: &mut Client) -> Result<(TotalsByRevision, Vec<String>)> {
-    let ask = Some(pb::UseRequest { http: true, ..Default::default() });
-    let nodes = client.insight.usage(pb::UsageRequest { nodes: Vec::new(), ask }).await.into_message()?.nodes;
+    let request = Some(pb::UseRequest { http: true, ..Default::default() });
+    let nodes = client
+        .insight
+        .usage(pb::UsageRequest { nodes: Vec::new(), ask: request })
+        .await
+        .into_message()?
+        .nodes;
     let (mut sums, mut warnings) = (TotalsByRevision::new(), Vec::new());
-    for pb::NodeUsage { node, trouble, r#use } in nodes {
+    for pb::NodeUsage { node, problem, r#use } in nodes {
         match r#use.and_then(|all| all.http) {
             Some(http) => add(&mut sums, http),
-            None if trouble.is_empty() => {
+            None if problem.is_empty() => {
                 warnings.push(format!("node {node} runs an older version that does not count requests"));
             }
-            None => warnings.push(format!("no request statistics from node {node}: {trouble}")),
+            None => warnings.push(format!("no request statistics from node {node}: {problem}")),
         }
     }
     Ok((sums, warnings))

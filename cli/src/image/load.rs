@@ -1,6 +1,6 @@
 //! `rswarm image load < image.tar`
 
-use crate::{Context, Failure, pb, refused};
+use crate::{Context, Failure, pb, rejected};
 use anyhow::{Context as _, Result};
 use std::io::IsTerminal;
 use std::io::Write as _;
@@ -53,7 +53,7 @@ impl Load {
                 if let Ok(Err(error)) = feeder.await {
                     return Err(error).context("cannot read the archive");
                 }
-                Err(refused(&status)).context("cannot load the archive")
+                Err(rejected(&status)).context("cannot load the archive")
             }
         }
     }

@@ -43,13 +43,13 @@ fn render(report: &pb::DoctorReport) -> Result<String> {
     let mut problems = String::new();
     let mut measured = false;
     for node in &report.nodes {
-        if !node.trouble.is_empty() {
-            writeln!(problems, "\n{}: {}", node.hostname, node.trouble)?;
+        if !node.problem.is_empty() {
+            writeln!(problems, "\n{}: {}", node.hostname, node.problem)?;
         }
         for pair in &node.peers {
             let (from, to) = (&node.hostname, &pair.hostname);
-            if !pair.trouble.is_empty() {
-                writeln!(problems, "\n{from} to {to}: {}", pair.trouble)?;
+            if !pair.problem.is_empty() {
+                writeln!(problems, "\n{from} to {to}: {}", pair.problem)?;
             }
             measured |= pair.throughput.is_some();
             if let Some(why) =
@@ -112,7 +112,7 @@ fn rate(bits_per_second: u64) -> String {
 
 fn cell(pair: &pb::PairReport) -> String {
     let Some(peer) = &pair.peer else { return "-".to_owned() };
-    let mark = if pair.trouble.is_empty() { "" } else { "!" };
+    let mark = if pair.problem.is_empty() { "" } else { "!" };
     if !peer.connected || peer.suspect || (peer.asked > 0 && peer.answered == 0) {
         return format!("{mark}silent");
     }
@@ -146,7 +146,7 @@ fn view(node: &pb::NodeReport) -> Struct {
                     "ThroughputError",
                     pair.throughput.as_ref().map_or("", |throughput| throughput.error.as_str()),
                 )
-                .with("Trouble", &pair.trouble)
+                .with("Trouble", &pair.problem)
                 .into(),
         )
     });
@@ -154,7 +154,7 @@ fn view(node: &pb::NodeReport) -> Struct {
         .with("Hostname", &node.hostname)
         .with("ID", &node.node)
         .with("Peers", Value::List(peers.collect()))
-        .with("Trouble", &node.trouble)
+        .with("Trouble", &node.problem)
 }
 
 #[cfg(test)]
@@ -168,17 +168,17 @@ mod tests {
 
     #[test]
     fn round_trips_are_a_matrix_and_problems_follow() {
-        let pair = |to: &str, rtt_us, trouble: &str| pb::PairReport {
+        let pair = |to: &str, rtt_us, problem: &str| pb::PairReport {
             peer: Some(pb::OverlayPeer {
                 node: to.into(),
                 connected: true,
                 rtt_us,
                 asked: 5,
-                answered: if trouble.is_empty() { 5 } else { 0 },
+                answered: if problem.is_empty() { 5 } else { 0 },
                 ..Default::default()
             }),
             hostname: to.into(),
-            trouble: trouble.into(),
+            problem: problem.into(),
             throughput: None,
         };
         let report = pb::DoctorReport {
@@ -214,8 +214,8 @@ mod tests {
             throughput: Some(throughput),
             ..Default::default()
         };
-        let measured = pb::ThroughputAnswer { bits_per_second: 4_271_000_000, ..Default::default() };
-        let not = pb::ThroughputAnswer { error: "no answer within 3 s".into(), ..Default::default() };
+        let measured = pb::ThroughputResponse { bits_per_second: 4_271_000_000, ..Default::default() };
+        let not = pb::ThroughputResponse { error: "no answer within 3 s".into(), ..Default::default() };
         let report = pb::DoctorReport {
             nodes: vec![node("n1", vec![pair("n2", measured)]), node("n2", vec![pair("n1", not)])],
         };

@@ -80,8 +80,8 @@ impl Ls {
         let usages = match self.usage || usage::names(format, of_usage) {
             true => {
                 let tasks = client.tasks(pb::ListTasksRequest::default()).await?.tasks;
-                let ask = pb::UseRequest { files: usage::of_files(format), ..Default::default() };
-                Some(Usages::new(&tasks, usage::measure(&mut client, Vec::new(), ask).await))
+                let request = pb::UseRequest { files: usage::of_files(format), ..Default::default() };
+                Some(Usages::new(&tasks, usage::measure(&mut client, Vec::new(), request).await))
             }
             false => None,
         };

@@ -7,10 +7,12 @@ use rswarm_proto::headers::Age;
 
 /// Adds a field with the age of the response, if stale reads are allowed.
 pub fn dated(object: Value, age: Option<Age>) -> Value {
-    let (Value::Struct(object), Some(Age { index, unheard })) = (object.clone(), age) else { return object };
-    let unheard = unheard
-        .map_or(Value::Nil, |unheard| Value::Int(i64::try_from(unheard.as_millis()).unwrap_or(i64::MAX)));
-    let stale = Struct::new("staleness").with("Index", index).with("UnheardMs", unheard);
+    let (Value::Struct(object), Some(Age { index, staleness })) = (object.clone(), age) else {
+        return object;
+    };
+    let staleness = staleness
+        .map_or(Value::Nil, |staleness| Value::Int(i64::try_from(staleness.as_millis()).unwrap_or(i64::MAX)));
+    let stale = Struct::new("staleness").with("Index", index).with("UnheardMs", staleness);
     object.with("Stale", stale).into()
 }
 

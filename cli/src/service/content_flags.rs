@@ -2,7 +2,7 @@
 
 use super::removals::absent;
 use rswarm_control::PayloadId;
-use rswarm_control::model::{ContainerSpec, ContentFile, ContentKind, OnChange, Profile};
+use rswarm_control::model::{ContainerSpec, ContentFile, ContentKind, OnChange, RuntimeOptions};
 use rswarm_formats::short::content_file;
 use std::fmt::Write as _;
 
@@ -19,7 +19,7 @@ pub struct ContentOptions {
 }
 
 impl ContentOptions {
-    pub fn apply(self, profile: &mut Profile) {
+    pub fn apply(self, profile: &mut RuntimeOptions) {
         profile.secrets = self.secrets;
         profile.configs = self.configs;
     }
@@ -44,7 +44,7 @@ pub struct ContentChanges {
 
 impl ContentChanges {
     /// Warnings about options that remove what the container does not have.
-    pub fn absent(&self, profile: &Profile) -> Vec<String> {
+    pub fn absent(&self, profile: &RuntimeOptions) -> Vec<String> {
         let is_in = |files: &[ContentFile], name: &str| files.iter().any(|file| is_of(file, name));
         [
             absent("--secret-rm", &self.secret_rm, |name| is_in(&profile.secrets, name)),
@@ -54,7 +54,7 @@ impl ContentChanges {
     }
 
     /// Applies the options to a container. Files that no option names keep their versions.
-    pub fn apply(self, profile: &mut Profile) {
+    pub fn apply(self, profile: &mut RuntimeOptions) {
         change(ContentKind::Secret, &mut profile.secrets, &self.secret_rm, self.secret_add);
         change(ContentKind::Config, &mut profile.configs, &self.config_rm, self.config_add);
     }
@@ -81,7 +81,7 @@ fn is_of(file: &ContentFile, name: &str) -> bool {
 
 /// Writes a container's secrets and configs for `--pretty`, as Docker does.
 pub fn pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Result {
-    let profile = &container.profile;
+    let profile = &container.options;
     for (heading, kind, files) in [
         ("Configs", ContentKind::Config, &profile.configs),
         ("Secrets", ContentKind::Secret, &profile.secrets),
@@ -115,7 +115,7 @@ mod tests {
         ContentFile { content: ContentId(id), version, payload: PayloadId(id), ..file }
     }
 
-    fn changed(profile: &Profile, words: &[&str]) -> Profile {
+    fn changed(profile: &RuntimeOptions, words: &[&str]) -> RuntimeOptions {
         let mut profile = profile.clone();
         let changes: ContentChanges = arguments(["update"].iter().chain(words)).expect("it parses");
         changes.apply(&mut profile);
@@ -126,7 +126,7 @@ mod tests {
     fn a_new_service_asks_for_the_current_versions() {
         let words = ["create", "--secret", "key", "--secret", "source=key,target=old", "--config=conf"];
         let options: ContentOptions = arguments(words).expect("it parses");
-        let mut profile = Profile::default();
+        let mut profile = RuntimeOptions::default();
         options.apply(&mut profile);
         let secrets: Vec<_> =
             profile.secrets.iter().map(|file| (file.path(ContentKind::Secret), file.version)).collect();
@@ -138,7 +138,7 @@ mod tests {
     fn a_service_keeps_the_versions_that_no_option_names() {
         let secrets = vec![file("key", 1, 3), file("source=key,target=old", 1, 3), file("other", 4, 1)];
         let configs = vec![file("source=conf,target=/etc/conf", 2, 5)];
-        let before = Profile { secrets, configs, ..Profile::default() };
+        let before = RuntimeOptions { secrets, configs, ..RuntimeOptions::default() };
         assert_eq!(changed(&before, &[]), before);
 
         let after = changed(&before, &["--secret-add", "key", "--config-rm", "conf"]);
@@ -154,8 +154,8 @@ mod tests {
     #[test]
     fn people_see_where_a_secret_comes_from() {
         let mut container = ContainerSpec::new("i");
-        container.profile.secrets = vec![file("source=key,on-change=signal=HUP", 1, 3)];
-        container.profile.configs = vec![file("source=conf,target=/etc/conf", 2, 5)];
+        container.options.secrets = vec![file("source=key,on-change=signal=HUP", 1, 3)];
+        container.options.configs = vec![file("source=conf,target=/etc/conf", 2, 5)];
         let mut text = String::new();
         pretty(&mut text, &container).expect("a string takes everything");
         expect![[r"

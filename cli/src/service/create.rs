@@ -164,8 +164,8 @@ impl SpecOptions {
             set_env(&mut container.env, variable);
         }
         self.health_options.apply(container)?;
-        self.lists.apply(&mut container.profile);
-        self.contents.apply(&mut container.profile);
+        self.lists.apply(&mut container.options);
+        self.contents.apply(&mut container.options);
         container.mounts = self.mounts;
         task.placement.constraints = self.constraints;
         self.rules.apply(&mut task);
@@ -215,8 +215,8 @@ mod tests {
     use std::time::Duration;
 
     fn parse(line: &str) -> Result<SpecOptions, clap::Error> {
-        let words = short::split(&format!("create {line}")).expect("closed quotes");
-        arguments(words).map(|create: Create| create.what)
+        let message = short::split(&format!("create {line}")).expect("closed quotes");
+        arguments(message).map(|create: Create| create.what)
     }
 
     fn spec(line: &str) -> ServiceSpec {

@@ -77,16 +77,16 @@ mod tests {
     #[test]
     fn a_service_depends_on_others_with_a_condition_for_each() {
         let mut spec = samples::service("web").spec;
-        let words = "create --depends-on db=healthy --depends-on cache \
+        let message = "create --depends-on db=healthy --depends-on cache \
                      --depends-on migrate=service_completed_successfully";
-        Created::try_parse_from(words.split_whitespace()).expect("it parses").options.apply(&mut spec);
+        Created::try_parse_from(message.split_whitespace()).expect("it parses").options.apply(&mut spec);
         let conditions: Vec<_> = spec.depends_on.iter().map(|(name, on)| (name.as_str(), *on)).collect();
         let expected =
             [("cache", Condition::Started), ("db", Condition::Healthy), ("migrate", Condition::Completed)];
         assert_eq!(conditions, expected);
 
-        let words = "update --depends-on-rm cache --depends-on-rm mail --depends-on-add db";
-        let options = Updated::try_parse_from(words.split_whitespace()).expect("it parses").options;
+        let message = "update --depends-on-rm cache --depends-on-rm mail --depends-on-add db";
+        let options = Updated::try_parse_from(message.split_whitespace()).expect("it parses").options;
         let warned = "--depends-on-rm mail has no effect: not set on the service";
         assert_eq!(options.absent(&spec), [warned]);
         options.apply(&mut spec);

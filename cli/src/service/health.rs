@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn nonsense_is_refused() {
-        for words in [
+        for message in [
             &["--health-cmd=x", "--health-tcp=80"][..],
             &["--no-healthcheck", "--health-interval=1s"],
             &["--no-healthcheck", "--health-tcp=80"],
@@ -253,7 +253,7 @@ mod tests {
             &["--ready-interval=1s"],
             &["--ready-tcp=1", "--no-readiness"],
         ] {
-            assert!(apply(&mut ContainerSpec::new("x"), words).is_err(), "{words:?}");
+            assert!(apply(&mut ContainerSpec::new("x"), message).is_err(), "{message:?}");
         }
     }
 

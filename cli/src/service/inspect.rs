@@ -159,8 +159,8 @@ fn placement(out: &mut String, task: &TaskSpec) -> std::fmt::Result {
     if placement.max_per_node > 0 {
         writeln!(out, " Max Replicas Per Node:\t{}", placement.max_per_node)?;
     }
-    if let Some(filling) = placement.filling {
-        writeln!(out, " Strategy:\t{}", filling.name())?;
+    if let Some(strategy) = placement.strategy {
+        writeln!(out, " Strategy:\t{}", strategy.name())?;
     }
     let platforms: Vec<String> = placement.platforms.iter().map(ToString::to_string).collect();
     if !platforms.is_empty() {

@@ -3,7 +3,7 @@
 use crate::context::{Color, Context};
 use crate::local_tasks;
 use crate::output::units::{now_ms, parse_moment, rfc3339};
-use crate::{pb, refused};
+use crate::{pb, rejected};
 use anyhow::{Context as _, Result};
 use futures_util::stream::{StreamExt as _, select_all};
 use std::collections::BTreeMap;
@@ -91,12 +91,12 @@ impl LogOptions {
                 Ok(stream) => stream.into_inner().boxed(),
                 Err(status) if local_tasks::is_without_leader(&status) => {
                     let lines = local_tasks::logs(&mut client, &request).await.with_context(what)?;
-                    lines.ok_or_else(|| refused(&status)).with_context(what)?
+                    lines.ok_or_else(|| rejected(&status)).with_context(what)?
                 }
-                Err(status) => return Err(refused(&status)).with_context(what),
+                Err(status) => return Err(rejected(&status)).with_context(what),
             };
             let checked = move |line: Result<pb::LogLine, tonic::Status>| {
-                line.map_err(|status| refused(&status)).with_context(what)
+                line.map_err(|status| rejected(&status)).with_context(what)
             };
             streams.push(stream.map(checked));
         }

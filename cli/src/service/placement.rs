@@ -4,7 +4,7 @@ use super::flags::edit;
 use super::removals::absent;
 use clap::ValueEnum;
 use rswarm_control::model::{
-    Affinity, AffinityRule, Filling, GenericResourceRequest, Preference, TaskSpec, Toleration,
+    Affinity, AffinityRule, GenericResourceRequest, PlacementStrategy, Preference, TaskSpec, Toleration,
 };
 
 /// The placement strategy, as an option's value.
@@ -20,11 +20,11 @@ pub enum StrategyArg {
 
 impl StrategyArg {
     /// The placement strategy; `None` for the cluster's setting.
-    pub fn filling(self) -> Option<Filling> {
+    pub fn strategy(self) -> Option<PlacementStrategy> {
         match self {
             Self::Default => None,
-            Self::Spread => Some(Filling::Spread),
-            Self::Binpack => Some(Filling::BinPack),
+            Self::Spread => Some(PlacementStrategy::Spread),
+            Self::Binpack => Some(PlacementStrategy::BinPack),
         }
     }
 }
@@ -76,8 +76,8 @@ impl SharedOptions {
         if let Some(max) = self.replicas_max_per_node {
             task.placement.max_per_node = max;
         }
-        if let Some(filling) = self.placement {
-            task.placement.filling = filling.filling();
+        if let Some(strategy) = self.placement {
+            task.placement.strategy = strategy.strategy();
         }
     }
 }
@@ -184,24 +184,24 @@ mod tests {
         words.extend(placement.affinities.iter().map(|rule| format!("{:?} {rule}", rule.rule)));
         words.extend(placement.tolerations.iter().map(ToString::to_string));
         words.extend(task.resources.generic.iter().map(|(kind, count)| format!("{kind}={count}")));
-        words.push(format!("{} {:?}", placement.max_per_node, placement.filling));
+        words.push(format!("{} {:?}", placement.max_per_node, placement.strategy));
         words.join("; ")
     }
 
     #[test]
     fn rules_are_made_and_changed() {
         let mut task = TaskSpec::default();
-        let words = "create --placement-pref spread=node.labels.zone --affinity db \
+        let message = "create --placement-pref spread=node.labels.zone --affinity db \
                      --anti-affinity web,over=node.labels.rack --toleration gpu --generic-resource gpu=2 \
                      --replicas-max-per-node 2 --placement binpack";
-        arguments::<Rules>(words.split(' ')).expect("it parses").apply(&mut task);
+        arguments::<Rules>(message.split(' ')).expect("it parses").apply(&mut task);
         expect_test::expect!["spread=node.labels.zone; Together db; Apart web,over=node.labels.rack; gpu; gpu=2; 2 Some(BinPack)"]
             .assert_eq(&shown(&task));
-        let words = "update --placement-pref-rm spread=node.labels.zone \
+        let message = "update --placement-pref-rm spread=node.labels.zone \
                      --placement-pref-add prefer=node.role==worker,weight=3 --affinity-rm db \
                      --anti-affinity-add web,over=node.labels.rack,weight=9 --toleration-rm gpu \
                      --generic-resource-rm gpu --generic-resource-add nic=1 --placement default";
-        arguments::<Changes>(words.split(' ')).expect("it parses").apply(&mut task);
+        arguments::<Changes>(message.split(' ')).expect("it parses").apply(&mut task);
         expect_test::expect![
             "prefer=node.role==worker,weight=3; Apart web,over=node.labels.rack,weight=9; nic=1; 2 None"
         ]
@@ -210,14 +210,14 @@ mod tests {
 
     #[test]
     fn nonsense_is_refused() {
-        for words in [
+        for message in [
             ["create", "--affinity", "db,near"],
             ["create", "--placement-pref", "zone"],
             ["create", "--generic-resource", "gpu"],
             ["create", "--toleration", ":x"],
             ["create", "--placement", "tight"],
         ] {
-            assert!(arguments::<Rules>(words).is_err(), "{words:?}");
+            assert!(arguments::<Rules>(message).is_err(), "{message:?}");
         }
     }
 }

@@ -6,7 +6,7 @@ use super::security::SecurityOption;
 use crate::Failure;
 use crate::output::units::memory;
 use rswarm_control::model::{
-    Bounds, ContainerSpec, Device, IoBound, Profile, Seccomp, Swap, TaskSpec, Ulimit, Userns,
+    Bounds, ContainerSpec, Device, IoBound, RuntimeOptions, Seccomp, Swap, TaskSpec, Ulimit, Userns,
 };
 use rswarm_formats::docker::huge_pages;
 use rswarm_formats::short::{self, capability, parse_bytes, storage, swap, userns};
@@ -85,7 +85,7 @@ impl ContainerOptions {
         let container = super::flags::main(task);
         container.init = self.init.unwrap_or(container.init);
         container.tty = self.tty.unwrap_or(container.tty);
-        let profile = &mut container.profile;
+        let profile = &mut container.options;
         profile.stdin = self.interactive.unwrap_or(profile.stdin);
         profile.shm_bytes = self.shm_size.or(profile.shm_bytes);
         profile.oom_score_adj = self.oom_score_adj.unwrap_or(profile.oom_score_adj);
@@ -180,7 +180,7 @@ pub struct Lists {
 }
 
 impl Lists {
-    pub fn apply(self, profile: &mut Profile) {
+    pub fn apply(self, profile: &mut RuntimeOptions) {
         profile.groups.extend(self.groups);
         profile.hosts.extend(self.hosts);
         profile.dns.servers.extend(self.dns);
@@ -247,8 +247,8 @@ pub struct ListChanges {
 
 impl ListChanges {
     /// Warnings about options that remove what the container does not have.
-    pub fn absent(&self, profile: &Profile) -> Vec<String> {
-        let Profile { groups, hosts, dns, sysctls, ulimits, devices, .. } = profile;
+    pub fn absent(&self, profile: &RuntimeOptions) -> Vec<String> {
+        let RuntimeOptions { groups, hosts, dns, sysctls, ulimits, devices, .. } = profile;
         [
             absent("--group-rm", &self.group_rm, |group| groups.contains(group)),
             absent("--host-rm", &self.host_rm, |named| hosts.iter().any(|line| is_host(line, named))),
@@ -262,7 +262,7 @@ impl ListChanges {
         .concat()
     }
 
-    pub fn apply(self, profile: &mut Profile) {
+    pub fn apply(self, profile: &mut RuntimeOptions) {
         edit(&mut profile.groups, &self.group_rm, self.group_add);
         profile.hosts.retain(|line| !self.host_rm.iter().any(|named| is_host(line, named)));
         edit(&mut profile.hosts, &[], self.host_add);
@@ -293,7 +293,7 @@ fn is_host(line: &(String, IpAddr), named: &str) -> bool {
 
 /// Writes a container's non-default settings for `--pretty`.
 pub fn pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Result {
-    let profile = &container.profile;
+    let profile = &container.options;
     for (name, is) in [("Init", container.init), ("TTY", container.tty), ("Open Stdin", profile.stdin)] {
         if is {
             writeln!(out, " {name}:\t\ttrue")?;
@@ -407,7 +407,7 @@ mod tests {
     fn apply(task: &mut TaskSpec, words: &[&str]) {
         let args = Args::try_parse_from(["x"].iter().chain(words)).expect("it parses");
         args.shape.apply(task).expect("it names no file");
-        let profile = &mut task.containers[0].profile;
+        let profile = &mut task.containers[0].options;
         args.lists.apply(profile);
         args.changes.apply(profile);
     }
@@ -426,7 +426,7 @@ mod tests {
         apply(&mut task, &["--userns", "auto", "--limit-hugepages", "2MB=64m", "--limit-hugepages", "1g=-1"]);
         apply(&mut task, &["--domainname", "example.org"]);
         let (container, bounds) = (&task.containers[0], &task.resources.bounds);
-        let profile = &container.profile;
+        let profile = &container.options;
         assert!(container.init && container.tty && profile.stdin);
         assert_eq!((profile.userns, profile.domainname.as_str()), (Userns::Auto, "example.org"));
         assert_eq!(
@@ -449,8 +449,8 @@ mod tests {
         assert_eq!(task.resources.generic, [("hugepages-2MB".to_owned(), 32)].into());
         apply(&mut task, &["--reserve-hugepages", "2MB=0"]);
         assert!(task.resources.generic.is_empty());
-        for (said, max) in [("size=10g", Some(10 << 30)), ("size=0", None)] {
-            apply(&mut task, &["--storage-opt", said]);
+        for (output, max) in [("size=10g", Some(10 << 30)), ("size=0", None)] {
+            apply(&mut task, &["--storage-opt", output]);
             assert_eq!(task.resources.bounds.layer_bytes, max);
         }
     }
@@ -472,8 +472,8 @@ mod tests {
             &["--group-rm", "a", "--host-rm", "db", "--dns-rm", "192.0.2.1", "--ulimit-rm", "core"],
         );
         apply(&mut task, &["--device-rm", "/dev/a", "--cap-add", "NET_RAW"]);
-        let expected = Profile { cap_add: vec!["NET_RAW".into()], ..Profile::default() };
-        assert_eq!(task.containers[0].profile, expected);
+        let expected = RuntimeOptions { cap_add: vec!["NET_RAW".into()], ..RuntimeOptions::default() };
+        assert_eq!(task.containers[0].options, expected);
         assert!(!task.containers[0].init);
     }
 

@@ -147,8 +147,8 @@ async fn measure(client: &mut Client, tasks: &[Task]) -> Used {
     if nodes.is_empty() {
         return Used::new();
     }
-    let ask = pb::UseRequest { tasks: true, ..Default::default() };
-    let nodes = usage::measure(client, nodes.into_iter().collect(), ask).await;
+    let request = pb::UseRequest { tasks: true, ..Default::default() };
+    let nodes = usage::measure(client, nodes.into_iter().collect(), request).await;
     nodes.into_values().filter_map(|node| Some(node.r#use?.each)).flatten().collect()
 }
 

@@ -1,6 +1,6 @@
 //! Docker's options for the registry of a service's image.
 
-use crate::{Client, Context, pb, refused};
+use crate::{Client, Context, pb, rejected};
 use anyhow::Result;
 use rswarm_control::model::ServiceSpec;
 
@@ -33,7 +33,7 @@ pub async fn share_logins<'a>(
     let containers = services.into_iter().flat_map(|spec| &spec.task.containers);
     let images = containers.map(|container| container.image.clone()).collect();
     if let Err(status) = client.local.share_logins(pb::ShareLoginsRequest { images }).await {
-        let why = refused(&status);
+        let why = rejected(&status);
         cx.warn(&[format!("cannot store the registry credentials in the cluster: {why}")])?;
     }
     Ok(())

@@ -52,8 +52,8 @@ impl Scale {
             let mut spec = service.spec.clone();
             if !spec.mode.resize(*replicas) {
                 let why = format!("a {} service runs one task on each eligible node", spec.mode.name());
-                let refused = Failure::failed(format!("cannot scale `{name}`: {why}"));
-                return Err(refused.help("choose its nodes with --constraint-add").into());
+                let rejected = Failure::failed(format!("cannot scale `{name}`: {why}"));
+                return Err(rejected.help("choose its nodes with --constraint-add").into());
             }
             if self.dry.is_enabled() {
                 let request = build_request(&service, &spec);

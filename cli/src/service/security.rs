@@ -1,7 +1,7 @@
 //! `--security-opt`, with Docker's values.
 
 use crate::Failure;
-use rswarm_control::model::{Profile, Seccomp};
+use rswarm_control::model::{RuntimeOptions, Seccomp};
 use rswarm_system::seccomp::check_seccomp;
 use std::fs::File;
 use std::io::Read;
@@ -26,7 +26,7 @@ pub enum SecurityOption {
 }
 
 impl SecurityOption {
-    pub fn apply(self, profile: &mut Profile) -> Result<(), Failure> {
+    pub fn apply(self, profile: &mut RuntimeOptions) -> Result<(), Failure> {
         match self {
             Self::Seccomp(filter) => profile.seccomp = filter,
             Self::SeccompFile(path) => profile.seccomp = read(&path).map_err(Failure::usage)?,
@@ -83,22 +83,25 @@ mod tests {
     use super::*;
 
     /// The container's options after applying one security option, or the reason why it is rejected.
-    fn applied(text: &str) -> Result<Profile, String> {
-        let mut profile = Profile::default();
+    fn applied(text: &str) -> Result<RuntimeOptions, String> {
+        let mut profile = RuntimeOptions::default();
         text.parse::<SecurityOption>()?.apply(&mut profile).map_err(|failure| failure.to_string())?;
         Ok(profile)
     }
 
     #[test]
     fn dockers_security_options_are_read() {
-        let filter = |seccomp| Ok(Profile { seccomp, ..Profile::default() });
+        let filter = |seccomp| Ok(RuntimeOptions { seccomp, ..RuntimeOptions::default() });
         assert_eq!(applied("seccomp=unconfined"), filter(Seccomp::Unconfined));
         assert_eq!(applied("seccomp:unconfined"), filter(Seccomp::Unconfined));
-        let sudo = Profile { new_privileges: true, ..Profile::default() };
+        let sudo = RuntimeOptions { new_privileges: true, ..RuntimeOptions::default() };
         assert_eq!(applied("no-new-privileges=false"), Ok(sudo));
-        assert_eq!(applied("apparmor=mine"), Ok(Profile { apparmor: "mine".into(), ..Profile::default() }));
+        assert_eq!(
+            applied("apparmor=mine"),
+            Ok(RuntimeOptions { apparmor: "mine".into(), ..RuntimeOptions::default() })
+        );
         for usual in ["seccomp=builtin", "no-new-privileges", "no-new-privileges:true", "label:disable"] {
-            assert_eq!(applied(usual), Ok(Profile::default()), "{usual}");
+            assert_eq!(applied(usual), Ok(RuntimeOptions::default()), "{usual}");
         }
         for (text, why) in [
             ("label=type:mine", "SELinux labels are not supported"),
@@ -106,8 +109,8 @@ mod tests {
             ("seccomp=/dev/null", "/dev/null is not a valid seccomp profile"),
             ("seccomp", "expected"),
         ] {
-            let refused = applied(text).expect_err("it is wrong");
-            assert!(refused.contains(why), "{refused}");
+            let rejected = applied(text).expect_err("it is wrong");
+            assert!(rejected.contains(why), "{rejected}");
         }
     }
 

@@ -160,10 +160,10 @@ impl Update {
             absent("--constraint-rm", &self.constraint_rm, |rule| task.placement.constraints.contains(rule)),
             absent("--mount-rm", &self.mount_rm, has_mount),
             self.rules.absent(task),
-            self.lists.absent(&container.profile),
+            self.lists.absent(&container.options),
             self.dependencies.absent(spec),
             self.http.absent(spec),
-            self.contents.absent(&container.profile),
+            self.contents.absent(&container.options),
         ]
         .concat()
     }
@@ -234,8 +234,8 @@ impl Update {
             }
         }
         self.health_options.apply(container)?;
-        self.lists.apply(&mut container.profile);
-        self.contents.apply(&mut container.profile);
+        self.lists.apply(&mut container.options);
+        self.contents.apply(&mut container.options);
         self.common.apply(spec)?;
         Ok(())
     }
@@ -405,9 +405,9 @@ mod tests {
     #[test]
     fn a_port_is_unpublished_by_its_target() {
         assert!(updated(&["--publish-rm", "80"]).expect("it applies").endpoint.ports.is_empty());
-        for (named, told) in [("80/udp", "80/udp"), ("8080", "8080/tcp"), ("8081:80", "8081:80/tcp")] {
+        for (named, report) in [("80/udp", "80/udp"), ("8080", "8080/tcp"), ("8081:80", "8081:80/tcp")] {
             let error = updated(&["--publish-rm", named]).expect_err("only 8080:80/tcp is published");
-            assert_eq!(error, format!("--publish-rm: port {told} is not published"));
+            assert_eq!(error, format!("--publish-rm: port {report} is not published"));
         }
     }
 }

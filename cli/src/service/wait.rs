@@ -190,8 +190,8 @@ fn held(progress: &pb::ServiceProgress) -> Option<&str> {
     let is_held = progress.state() == State::Converging
         && progress.tasks.is_empty()
         && progress.failing_task.is_empty()
-        && !progress.words.is_empty();
-    is_held.then_some(progress.words.as_str())
+        && !progress.message.is_empty();
+    is_held.then_some(progress.message.as_str())
 }
 
 pub fn task_line(task: &pb::TaskProgress) -> String {
@@ -204,7 +204,7 @@ pub fn task_line(task: &pb::TaskProgress) -> String {
 
 /// Why a task is in its state, unless that only repeats the state.
 fn reason(task: &pb::TaskProgress) -> Option<&str> {
-    Some(task.words.as_str()).filter(|detail| !task.observed.starts_with(detail))
+    Some(task.message.as_str()).filter(|detail| !task.observed.starts_with(detail))
 }
 
 fn counted(tasks: usize) -> String {
@@ -218,7 +218,8 @@ fn verdict(name: &str, progress: &pb::ServiceProgress, removal: bool) -> Option<
             "" => String::new(),
             task => format!(" (task {task})"),
         };
-        let detail = if progress.words.is_empty() { String::new() } else { format!(": {}", progress.words) };
+        let detail =
+            if progress.message.is_empty() { String::new() } else { format!(": {}", progress.message) };
         let failure = Failure::new(exit, format!("`{name}` {what}{failing}{detail}"));
         let help = format!("see `rswarm service ps --no-trunc {name}` and `rswarm service logs {name}`");
         Some(Err(failure.help(help)))
@@ -245,7 +246,7 @@ fn verdict(name: &str, progress: &pb::ServiceProgress, removal: bool) -> Option<
         })),
         State::Removed => end(Exit::Failed, "was removed while waiting"),
         State::Failed if progress.superseded => {
-            let what = format!("the update of `{name}` was superseded by {}", progress.words);
+            let what = format!("the update of `{name}` was superseded by {}", progress.message);
             Some(Err(
                 Failure::new(Exit::Superseded, what).help(format!("see `rswarm service history {name}`"))
             ))
@@ -268,9 +269,9 @@ fn node_names(tasks: &[pb::TaskProgress]) -> Option<String> {
 fn timed_out(name: &str, last: &pb::ServiceProgress, after: Duration, removal: bool) -> Failure {
     let blocked = || last.tasks.iter().filter(|task| removal || !task.serves);
     let waiting = blocked().find(|task| reason(task).is_some());
-    let failing = format!("; task {}: {}", last.failing_task, last.words);
-    let failing = Some(failing).filter(|_| !last.failing_task.is_empty() && !last.words.is_empty());
-    let why = waiting.map(|task| format!("; task {} is {}: {}", task.name, task.observed, task.words));
+    let failing = format!("; task {}: {}", last.failing_task, last.message);
+    let failing = Some(failing).filter(|_| !last.failing_task.is_empty() && !last.message.is_empty());
+    let why = waiting.map(|task| format!("; task {} is {}: {}", task.name, task.observed, task.message));
     let why =
         why.or(failing).or(blocked().next().map(|task| format!("; task {} is {}", task.name, task.observed)));
     let why = why.or(held(last).map(|detail| format!("; it {detail}")));
@@ -293,7 +294,7 @@ mod tests {
             name: name.into(),
             node_name: node.into(),
             observed: observed.into(),
-            words: detail.into(),
+            message: detail.into(),
             serves: observed == "running",
             ..Default::default()
         };
@@ -317,7 +318,7 @@ mod tests {
     fn a_service_without_tasks_says_for_which_others_it_waits() {
         let detail = "waits for db to be healthy".to_owned();
         let held =
-            pb::ServiceProgress { tasks: Vec::new(), words: detail, ..progress(State::Converging, 0, 1) };
+            pb::ServiceProgress { tasks: Vec::new(), message: detail, ..progress(State::Converging, 0, 1) };
         let lines = lines("web", &held, false, "running");
         assert_eq!(lines, ["web: 0 of 1 task running; waits for db to be healthy"]);
         let failure = timed_out("web", &held, Duration::from_secs(90), false);
@@ -340,7 +341,7 @@ mod tests {
     #[test]
     fn a_failure_quotes_the_task() {
         let mut failed = progress(State::Failed, 1, 2);
-        failed.words = "exited with 1".into();
+        failed.message = "exited with 1".into();
         failed.failing_task = "web.2".into();
         let failure = verdict("web", &failed, false).expect("it ends").expect_err("it failed");
         assert_eq!(failure.exit, Exit::NotConverged);
@@ -399,7 +400,7 @@ mod tests {
     fn a_superseded_change_names_its_successor() {
         let detail = "release 3 of ci@build".to_owned();
         let superseded =
-            pb::ServiceProgress { superseded: true, words: detail, ..progress(State::Failed, 0, 1) };
+            pb::ServiceProgress { superseded: true, message: detail, ..progress(State::Failed, 0, 1) };
         let failure = verdict("web", &superseded, false).expect("it ends").expect_err("it is superseded");
         assert_eq!(failure.exit, Exit::Superseded);
         assert_eq!(failure.to_string(), "the update of `web` was superseded by release 3 of ci@build");

@@ -87,9 +87,9 @@ mod tests {
             Reading::Done(declared) => declared,
             Reading::Needs(names) => panic!("it needs {names:?}"),
         };
-        let remarks = declared.diagnostics.iter().filter(|remark| remark.outcome != Outcome::Applied);
-        let remarks: Vec<String> = remarks.map(ToString::to_string).collect();
-        assert!(remarks.is_empty(), "{remarks:?}");
+        let warnings = declared.diagnostics.iter().filter(|warning| warning.outcome != Outcome::Applied);
+        let warnings: Vec<String> = warnings.map(ToString::to_string).collect();
+        assert!(warnings.is_empty(), "{warnings:?}");
         let services: Vec<&str> = declared.services.keys().map(String::as_str).collect();
         assert_eq!(services, ["watch_exporter", "watch_grafana", "watch_prometheus"]);
         let contents = declared.contents.iter().filter(|content| content.kind == ContentKind::Config);

@@ -263,8 +263,8 @@ impl Source {
             let note = cx.paint(Color::Yellow, "Note:", &format!("Note: {note}"));
             writeln!(cx.err, "{note}")?;
         }
-        let refused = self.lines(diagnostics, Outcome::Rejected);
-        match refused.as_slice() {
+        let rejected = self.lines(diagnostics, Outcome::Rejected);
+        match rejected.as_slice() {
             [] => Ok(()),
             [one] => Err(Failure::failed(one).into()),
             all => {

@@ -97,8 +97,11 @@ mod tests {
     #[test]
     fn nodes_that_are_off_are_named_with_the_command_for_later() {
         let lost = |node: &str| Kept { node: node.to_owned(), lost: true, ..Kept::default() };
-        let told = advice("shop", &[lost("n2"), lost("n3")]);
-        assert!(told.contains("offline nodes: n2, n3. ") && told.contains("--volumes -p shop\n"), "{told}");
+        let report = advice("shop", &[lost("n2"), lost("n3")]);
+        assert!(
+            report.contains("offline nodes: n2, n3. ") && report.contains("--volumes -p shop\n"),
+            "{report}"
+        );
     }
 
     #[test]

@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn the_summary_names_nodes_whose_loss_leaves_tasks_without_a_place() {
-        for (hosts, examined, of, said) in [
+        for (hosts, examined, of, output) in [
             (&[][..], 0, 0, None),
             (&[], 3, 3, Some("enough capacity to lose any one node")),
             (&[], 3, 9, Some("enough capacity to lose any of the 3 fullest nodes, of 9 with tasks")),
@@ -100,7 +100,7 @@ mod tests {
             (&["n1", "n2"], 3, 3, Some("losing n1 or n2 would leave tasks unschedulable")),
             (&["n1", "n2", "n3"], 3, 3, Some("losing any of 3 nodes would leave tasks unschedulable")),
         ] {
-            assert_eq!(summary(&spare(hosts, examined, of)).as_deref(), said);
+            assert_eq!(summary(&spare(hosts, examined, of)).as_deref(), output);
         }
         let mut text = String::new();
         details(&mut text, &spare(&["n1", "n2", "n3", "n4", "n5", "n6"], 6, 6));

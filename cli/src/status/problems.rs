@@ -13,29 +13,29 @@ const LINES_MAX: usize = 20;
 /// One line for each problem, worst first, with a command that shows details.
 pub(super) fn list(text: &mut String, status: &pb::StatusResponse, now_ms: u64) {
     text.push_str("\nWhat is wrong:\n");
-    for problem in status.troubles.iter().take(LINES_MAX) {
+    for problem in status.problem_details.iter().take(LINES_MAX) {
         let _ = writeln!(text, "  - {}", line(problem, now_ms));
     }
-    let all: usize = status.trouble_counts.values().map(|count| *count as usize).sum();
-    let more = all.max(status.troubles.len()).saturating_sub(LINES_MAX);
+    let all: usize = status.problem_counts.values().map(|count| *count as usize).sum();
+    let more = all.max(status.problem_details.len()).saturating_sub(LINES_MAX);
     if more > 0 {
-        let mut kinds: Vec<(&String, &u32)> = status.trouble_counts.iter().collect();
+        let mut kinds: Vec<(&String, &u32)> = status.problem_counts.iter().collect();
         kinds.sort_by_key(|(kind, count)| (std::cmp::Reverse(**count), *kind));
         let kinds: Vec<String> = kinds.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
         let _ = writeln!(
             text,
             "  - and {more} more; in total {}; `rswarm status --format json` lists the {} most severe",
             kinds.join(", "),
-            status.troubles.len()
+            status.problem_details.len()
         );
     }
 }
 
-fn line(problem: &pb::Trouble, now_ms: u64) -> String {
-    let pb::Trouble { kind, of, name, words, since_ms, command, .. } = problem;
+fn line(problem: &pb::Problem, now_ms: u64) -> String {
+    let pb::Problem { kind, of, name, message, since_ms, command, .. } = problem;
     // Messages about this node's membership are complete sentences.
     if kind == Kind::Membership.word() {
-        return words.clone();
+        return message.clone();
     }
     let subject = if name.is_empty() { String::new() } else { format!("{of} {name}: ") };
     let since = match since_ms {
@@ -45,17 +45,17 @@ fn line(problem: &pb::Trouble, now_ms: u64) -> String {
             format!("for {}; ", rough(passed).to_lowercase())
         }
     };
-    format!("{subject}{words} ({since}see `{command}`)")
+    format!("{subject}{message} ({since}see `{command}`)")
 }
 
-pub(super) fn view(problem: &pb::Trouble) -> Value {
+pub(super) fn view(problem: &pb::Problem) -> Value {
     Struct::new("trouble")
         .with("Kind", &problem.kind)
         .with("Severity", &problem.severity)
         .with("Object", &problem.name)
         .with("ObjectType", &problem.of)
         .with("ObjectID", &problem.id)
-        .with("Words", &problem.words)
+        .with("Words", &problem.message)
         .with("Since", super::since(problem.since_ms))
         .with("Command", &problem.command)
         .into()
@@ -63,7 +63,7 @@ pub(super) fn view(problem: &pb::Trouble) -> Value {
 
 /// The number of problems of each kind.
 pub(super) fn counts(status: &pb::StatusResponse) -> Value {
-    let counts = status.trouble_counts.iter();
+    let counts = status.problem_counts.iter();
     Value::Map(counts.map(|(kind, count)| (kind.clone(), Value::Int(i64::from(*count)))).collect())
 }
 
@@ -72,15 +72,15 @@ mod tests {
     use super::*;
     use expect_test::expect;
 
-    fn trouble(kind: Kind, of: &str, name: &str, words: &str, since_ms: u64) -> pb::Trouble {
+    fn problem(kind: Kind, of: &str, name: &str, message: &str, since_ms: u64) -> pb::Problem {
         let command = if of == "cluster" { "rswarm ca".into() } else { format!("rswarm why {name}") };
         let (kind, severity) = (kind.word().into(), "outage".into());
-        pb::Trouble {
+        pb::Problem {
             kind,
             severity,
             of: of.into(),
             name: name.into(),
-            words: words.into(),
+            message: message.into(),
             since_ms,
             command,
             ..Default::default()
@@ -91,17 +91,17 @@ mod tests {
     fn each_line_has_an_object_a_reason_a_duration_and_a_command() {
         let loops = "0 of 1 task runs; loop.1 has failed 7 times in a row: exited with code 3";
         let mut status = pb::StatusResponse {
-            troubles: vec![
-                trouble(Kind::Membership, "node", "n1", "no leader for 12 s", 1000),
-                trouble(Kind::CrashLoop, "service", "loop", loops, 1_000_000),
-                trouble(
+            problem_details: vec![
+                problem(Kind::Membership, "node", "n1", "no leader for 12 s", 1000),
+                problem(Kind::CrashLoop, "service", "loop", loops, 1_000_000),
+                problem(
                     Kind::Unhealthy,
                     "service",
                     "web",
                     "2 of 3 tasks run; web.1 runs, and is not ready",
                     0,
                 ),
-                trouble(
+                problem(
                     Kind::Rotation,
                     "cluster",
                     "",
@@ -132,10 +132,10 @@ mod tests {
                 "Since": "1970-01-01T00:16:40Z",
                 "Command": "rswarm why loop"
             }"#]]
-        .assert_eq(&view(&status.troubles[1]).to_json_pretty());
+        .assert_eq(&view(&status.problem_details[1]).to_json_pretty());
 
-        status.troubles = vec![status.troubles[1].clone(); 30];
-        status.trouble_counts = [("crash-loop".to_owned(), 200), ("no-place".to_owned(), 4)].into();
+        status.problem_details = vec![status.problem_details[1].clone(); 30];
+        status.problem_counts = [("crash-loop".to_owned(), 200), ("no-place".to_owned(), 4)].into();
         let mut text = String::new();
         list(&mut text, &status, 1_720_000);
         expect!["  - and 184 more; in total 200 crash-loop, 4 no-place; `rswarm status --format json` lists the 30 most severe"].assert_eq(text.lines().last().unwrap_or_default());

@@ -1,12 +1,12 @@
 //! `rswarm attach web.1`
 
 use super::exec::{Raw, resize, window};
-use super::input::{Room, feed};
+use super::input::{Credit, feed};
 use super::{enter, input, show};
 use crate::{Context, Ended, Exit, IntoMessage, pb};
 use anyhow::{Context as _, Result, bail};
 use rswarm_proto::v1::enter_input::What as Input;
-use rswarm_proto::v1::enter_open::Door;
+use rswarm_proto::v1::enter_open::StreamKind;
 use rswarm_proto::v1::enter_output::What as Output;
 use std::io::{IsTerminal, Write as _};
 use std::str::FromStr;
@@ -122,10 +122,10 @@ impl Attach {
         let terminal = std::io::stdin().is_terminal() && with_stdin;
         let size = (std::io::stdout().is_terminal() || terminal).then(window);
         let sized = size.is_some();
-        let stream_options = pb::AttachDoor { stdin: with_stdin, size };
+        let stream_options = pb::AttachStream { stdin: with_stdin, size };
         let (sender, mut output) =
-            enter(&mut cx.client().await?, &self.task, Door::Attach(stream_options)).await?;
-        let credit = Room::default();
+            enter(&mut cx.client().await?, &self.task, StreamKind::Attach(stream_options)).await?;
+        let credit = Credit::default();
         let pb::TaskStreams { tty, stdin } = opened(&self.task, &mut output, &credit).await?;
         // This terminal becomes raw only if the task has a terminal too.
         let _raw = (terminal && tty).then(Raw::enter).flatten();
@@ -166,14 +166,14 @@ impl Attach {
 async fn opened(
     task: &str,
     output: &mut Streaming<pb::EnterOutput>,
-    credit: &Room,
+    credit: &Credit,
 ) -> Result<pb::TaskStreams> {
     let mut streams = pb::TaskStreams::default();
     loop {
         let message = output.message().await.into_message();
         match message.with_context(|| task.to_owned())?.and_then(|message| message.what) {
             Some(Output::Streams(received)) => streams = received,
-            Some(Output::Room(bytes)) => credit.grant(bytes),
+            Some(Output::Credit(bytes)) => credit.grant(bytes),
             Some(Output::Opened(_)) => return Ok(streams),
             Some(_) => {}
             None => bail!("{task}: the node closed the connection"),

@@ -1,10 +1,10 @@
 //! `rswarm cp web.1:/etc/hosts .`, `rswarm cp site.tar web.1:/srv`, `rswarm cp web.1:/var/log - | tar t`
 
 use super::{enter, input};
-use crate::{Context, Failure, IntoMessage, pb, refused};
+use crate::{Context, Failure, IntoMessage, pb, rejected};
 use anyhow::{Context as _, Result, bail};
 use rswarm_proto::v1::enter_input::What as Input;
-use rswarm_proto::v1::enter_open::Door;
+use rswarm_proto::v1::enter_open::StreamKind;
 use rswarm_proto::v1::enter_output::What as Output;
 use rswarm_system::files::{self, Target};
 use std::ffi::OsString;
@@ -90,8 +90,9 @@ impl Cp {
         }
         let path = absolute(path);
         let follow = self.follow_link || is_contents(&path);
-        let stream_options = pb::CopyDoor { path: path.clone(), follow, ..Default::default() };
-        let (_sender, output) = enter(&mut cx.client().await?, task, Door::Copy(stream_options)).await?;
+        let stream_options = pb::CopyStream { path: path.clone(), follow, ..Default::default() };
+        let (_sender, output) =
+            enter(&mut cx.client().await?, task, StreamKind::Copy(stream_options)).await?;
         let CopyPath::Local(here) = to else {
             return receive(output, |bytes| Ok(cx.out.raw().write_all(bytes)?)).await;
         };
@@ -119,7 +120,7 @@ impl Cp {
 
     async fn copy_to_task(&self, cx: &mut Context, from: CopyPath<'_>, task: &str, path: &str) -> Result<()> {
         let mut stream_options =
-            pb::CopyDoor { path: absolute(path), into: true, archive: self.archive, ..Default::default() };
+            pb::CopyStream { path: absolute(path), into: true, archive: self.archive, ..Default::default() };
         let here = match from {
             CopyPath::Local(here) => {
                 let source = std::path::absolute(here).context("cannot determine the current directory")?;
@@ -131,7 +132,8 @@ impl Cp {
             }
             CopyPath::Stream | CopyPath::Task(..) => None,
         };
-        let (sender, mut output) = enter(&mut cx.client().await?, task, Door::Copy(stream_options)).await?;
+        let (sender, mut output) =
+            enter(&mut cx.client().await?, task, StreamKind::Copy(stream_options)).await?;
         let follow = self.follow_link || here.as_ref().is_some_and(|_| is_contents(&self.source));
         let work = tokio::task::spawn_blocking(move || -> io::Result<u64> {
             let mut writer = TaskWriter { sender, count: 0 };
@@ -197,7 +199,7 @@ async fn receive(
         match message.what {
             Some(Output::Stdout(bytes)) => take(&bytes)?,
             Some(Output::ExitCode(_)) => return Ok(()),
-            Some(Output::Failed(failed)) => bail!(Failure::failed(failed.words)),
+            Some(Output::Failed(failed)) => bail!(Failure::failed(failed.message)),
             _ => {}
         }
     }
@@ -219,7 +221,7 @@ async fn receive_into(
             }
             Err(status) => {
                 let _ = sender.send(Err(cut())).await;
-                return Err(refused(&status).into());
+                return Err(rejected(&status).into());
             }
         };
         match what {
@@ -233,7 +235,7 @@ async fn receive_into(
             Some(Output::ExitCode(_)) => return Ok(()),
             Some(Output::Failed(failed)) => {
                 let _ = sender.send(Err(cut())).await;
-                bail!(Failure::failed(failed.words));
+                bail!(Failure::failed(failed.message));
             }
             _ => {}
         }

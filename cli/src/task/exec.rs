@@ -1,6 +1,6 @@
 //! `rswarm exec -it web.1 sh`
 
-use super::input::{Room, feed};
+use super::input::{Credit, feed};
 use super::{enter, input, show};
 use crate::service::env_file;
 use crate::service::flags::Env;
@@ -8,7 +8,7 @@ use crate::stack::short_names;
 use crate::{Client, Context, Ended, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result, bail};
 use rswarm_proto::v1::enter_input::What as Input;
-use rswarm_proto::v1::enter_open::Door;
+use rswarm_proto::v1::enter_open::StreamKind;
 use rswarm_proto::v1::enter_output::What as Output;
 use rustix::termios::{self, OptionalActions, Termios};
 use std::io::{IsTerminal, Write as _};
@@ -84,7 +84,7 @@ impl ExecOptions {
             let failure = Failure::failed("standard input is not a terminal");
             bail!(failure.help("omit -t to forward input from a file or a pipe"));
         }
-        let stream_options = pb::ExecDoor {
+        let stream_options = pb::ExecStream {
             args: command,
             env: variables(&self.env_file, self.env)?,
             user: self.user.unwrap_or_default(),
@@ -94,14 +94,14 @@ impl ExecOptions {
             detach: self.detach,
         };
         let with_stdin = stream_options.stdin;
-        let (sender, mut output) = enter(client, task, Door::Exec(stream_options)).await?;
-        let credit = Room::default();
+        let (sender, mut output) = enter(client, task, StreamKind::Exec(stream_options)).await?;
+        let credit = Credit::default();
         loop {
             let message = output.message().await.into_message().with_context(|| task.to_owned())?;
             match message.and_then(|message| message.what) {
                 Some(Output::Opened(_)) if self.detach => return Ok(()),
                 Some(Output::Opened(_)) => break,
-                Some(Output::Room(bytes)) => credit.grant(bytes),
+                Some(Output::Credit(bytes)) => credit.grant(bytes),
                 Some(Output::Failed(failed)) => return Err(unstarted(cx, task, &failed)?),
                 Some(_) => {}
                 None => bail!("{task}: the node closed the connection"),
@@ -122,7 +122,7 @@ impl ExecOptions {
 
 /// Prints why a command was not started, and returns the exit code for it.
 fn unstarted(cx: &mut Context, task: &str, failed: &pb::EnterFailed) -> Result<anyhow::Error> {
-    writeln!(cx.err, "Error: {task}: {}", failed.words)?;
+    writeln!(cx.err, "Error: {task}: {}", failed.message)?;
     Ok(Ended(u8::try_from(failed.code).unwrap_or(1)).into())
 }
 

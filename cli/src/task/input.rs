@@ -14,9 +14,9 @@ const CHUNK_BYTES: usize = 32 * 1024;
 /// Flow-control credit: the total number of bytes that the peer accepts. There is no limit until it sends one; older
 /// versions never do.
 #[derive(Clone, Default)]
-pub struct Room(Arc<(Mutex<Option<u64>>, Condvar)>);
+pub struct Credit(Arc<(Mutex<Option<u64>>, Condvar)>);
 
-impl Room {
+impl Credit {
     /// Sets the total number of bytes that the other side accepts.
     pub fn grant(&self, bytes: u64) {
         let (granted, grown) = &*self.0;
@@ -38,7 +38,7 @@ impl Room {
 /// be canceled.
 pub fn feed(
     sender: &mpsc::Sender<pb::EnterInput>,
-    credit: &Room,
+    credit: &Credit,
     mut take: impl FnMut(&[u8]) -> (Vec<u8>, bool),
 ) -> bool {
     let mut stdin = std::io::stdin().lock();
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn input_is_unlimited_until_the_other_side_sends_a_limit() {
-        let credit = Room::default();
+        let credit = Credit::default();
         credit.wait(u64::MAX);
         credit.grant(10);
         credit.wait(9);

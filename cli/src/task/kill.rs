@@ -4,7 +4,7 @@ use super::send;
 use crate::{Context, pb};
 use anyhow::Result;
 use rswarm_control::model::signal_number;
-use rswarm_proto::v1::task_ask::What;
+use rswarm_proto::v1::task_action_request::What;
 use std::io::Write as _;
 
 /// Send a signal to the main process of tasks
@@ -23,13 +23,13 @@ impl Kill {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         cx.each(&self.tasks, async |cx, task| {
-            let ask = pb::TaskAsk {
+            let request = pb::TaskActionRequest {
                 task: task.to_owned(),
                 what: What::Kill.into(),
                 signal: self.signal,
                 ..Default::default()
             };
-            send(&mut client, ask).await?;
+            send(&mut client, request).await?;
             Ok(writeln!(cx.out, "{task}")?)
         })
         .await

@@ -15,9 +15,9 @@ pub mod top;
 use crate::local_tasks;
 use crate::{Client, Context, Ended, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result, bail};
-use input::Room;
+use input::Credit;
 use rswarm_proto::v1::enter_input::What as Input;
-use rswarm_proto::v1::enter_open::Door;
+use rswarm_proto::v1::enter_open::StreamKind;
 use rswarm_proto::v1::enter_output::What as Output;
 use std::io::Write as _;
 use tokio::sync::mpsc;
@@ -27,26 +27,30 @@ use tonic::Streaming;
 /// The number of input messages buffered for a slow network.
 const BUFFERED_MESSAGES: usize = 16;
 
-async fn ask(client: &mut Client, task: &str, what: pb::task_ask::What) -> Result<pb::TaskAnswer> {
-    send(client, pb::TaskAsk { task: task.into(), what: what.into(), ..Default::default() }).await
+async fn ask(
+    client: &mut Client,
+    task: &str,
+    what: pb::task_action_request::What,
+) -> Result<pb::TaskActionResponse> {
+    send(client, pb::TaskActionRequest { task: task.into(), what: what.into(), ..Default::default() }).await
 }
 
-async fn send(client: &mut Client, ask: pb::TaskAsk) -> Result<pb::TaskAnswer> {
-    let task = ask.task.clone();
-    client.tasks.ask(ask).await.into_message().context(task)
+async fn send(client: &mut Client, request: pb::TaskActionRequest) -> Result<pb::TaskActionResponse> {
+    let task = request.task.clone();
+    client.tasks.ask(request).await.into_message().context(task)
 }
 
 /// Opens a stream into a task. Returns a sender for its input, and its output.
 async fn enter(
     client: &mut Client,
     task: &str,
-    stream_options: Door,
+    stream_options: StreamKind,
 ) -> Result<(mpsc::Sender<pb::EnterInput>, Streaming<pb::EnterOutput>)> {
     let open = |task: String| {
         let (sender, receiver) = mpsc::channel(BUFFERED_MESSAGES);
         // The channel is empty, so this cannot fail.
-        let _ =
-            sender.try_send(input(Input::Open(pb::EnterOpen { task, door: Some(stream_options.clone()) })));
+        let _ = sender
+            .try_send(input(Input::Open(pb::EnterOpen { task, stream_kind: Some(stream_options.clone()) })));
         (sender, ReceiverStream::new(receiver))
     };
     let (mut sender, messages) = open(task.into());
@@ -71,7 +75,7 @@ async fn show(
     task: &str,
     subject: &str,
     output: &mut Streaming<pb::EnterOutput>,
-    credit: &Room,
+    credit: &Credit,
 ) -> Result<()> {
     while let Some(message) = output.message().await.into_message().with_context(|| task.to_owned())? {
         match message.what {
@@ -83,10 +87,10 @@ async fn show(
                 cx.err.raw().write_all(&bytes)?;
                 cx.err.flush()?;
             }
-            Some(Output::Room(bytes)) => credit.grant(bytes),
+            Some(Output::Credit(bytes)) => credit.grant(bytes),
             Some(Output::ExitCode(0)) => return Ok(()),
             Some(Output::ExitCode(code)) => bail!(Ended(u8::try_from(code).unwrap_or(1))),
-            Some(Output::Failed(failed)) => bail!(Failure::failed(format!("{task}: {}", failed.words))),
+            Some(Output::Failed(failed)) => bail!(Failure::failed(format!("{task}: {}", failed.message))),
             _ => {}
         }
     }

@@ -3,7 +3,7 @@
 use super::ask;
 use crate::Context;
 use anyhow::Result;
-use rswarm_proto::v1::task_ask::What;
+use rswarm_proto::v1::task_action_request::What;
 use std::io::Write as _;
 
 /// Pause all processes in tasks

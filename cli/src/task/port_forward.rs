@@ -4,7 +4,7 @@ use super::{enter, input};
 use crate::{Client, Context, IntoMessage, pb};
 use anyhow::{Context as _, Result, bail};
 use rswarm_proto::v1::enter_input::What as Input;
-use rswarm_proto::v1::enter_open::Door;
+use rswarm_proto::v1::enter_open::StreamKind;
 use rswarm_proto::v1::enter_output::What as Output;
 use std::io::Write as _;
 use std::net::IpAddr;
@@ -53,7 +53,7 @@ impl PortForward {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         // Check that the task exists, so that an error appears immediately and not on the first connection.
-        super::ask(&mut client, &self.task, pb::task_ask::What::Top).await?;
+        super::ask(&mut client, &self.task, pb::task_action_request::What::Top).await?;
         let (problem, mut problems) = mpsc::channel::<String>(16);
         for Ports { local, remote } in self.ports {
             let listener = TcpListener::bind((self.address, local)).await;
@@ -96,7 +96,7 @@ async fn listen(
 }
 
 async fn forward_connection(stream: TcpStream, mut client: Client, task: &str, port: u16) -> Result<()> {
-    let stream_options = Door::Forward(pb::ForwardDoor { port: port.into() });
+    let stream_options = StreamKind::Forward(pb::ForwardStream { port: port.into() });
     let (sender, mut output) = enter(&mut client, task, stream_options).await?;
     let (mut reader, mut writer) = stream.into_split();
     let inward = tokio::spawn(async move {
@@ -118,7 +118,7 @@ async fn forward_connection(stream: TcpStream, mut client: Client, task: &str, p
                 Some(Output::End(_)) => {
                     let _ = writer.shutdown().await;
                 }
-                Some(Output::Failed(failed)) => bail!("{}", failed.words),
+                Some(Output::Failed(failed)) => bail!("{}", failed.message),
                 _ => {}
             }
         }

@@ -7,7 +7,7 @@ use crate::{Client, Context, pb};
 use anyhow::Result;
 use futures_util::future::join_all;
 use rswarm_control::problems::Kind;
-use rswarm_proto::v1::task_ask::What;
+use rswarm_proto::v1::task_action_request::What;
 use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::time::Duration;
@@ -61,9 +61,10 @@ impl Stats {
         let options = Options { format: self.format.clone(), ..Options::default() };
         let mut before = sample(&mut client, &self.of).await?;
         if let Ok(status) = client.status_without_headroom().await {
-            let unmeasured = status.troubles.iter().filter(|problem| problem.kind == Kind::Cgroup.word());
+            let unmeasured =
+                status.problem_details.iter().filter(|problem| problem.kind == Kind::Cgroup.word());
             cx.warn(&Vec::from_iter(
-                unmeasured.map(|problem| format!("node {}: {}", problem.name, problem.words)),
+                unmeasured.map(|problem| format!("node {}: {}", problem.name, problem.message)),
             ))?;
         }
         loop {
@@ -87,7 +88,7 @@ impl Stats {
 }
 
 /// Resource usage by task ID. Omits tasks that exit in the meantime.
-async fn sample(client: &mut Client, of: &[String]) -> Result<BTreeMap<String, pb::TaskAnswer>> {
+async fn sample(client: &mut Client, of: &[String]) -> Result<BTreeMap<String, pb::TaskActionResponse>> {
     let services = client.services(&[]).await?.services;
     let named = |name: &String| {
         services.iter().any(|service| {
@@ -112,7 +113,7 @@ async fn sample(client: &mut Client, of: &[String]) -> Result<BTreeMap<String, p
     Ok(responses.await.into_iter().flatten().map(|response| (response.task_id.clone(), response)).collect())
 }
 
-fn row(response: &pb::TaskAnswer, before: Option<&pb::TaskAnswer>) -> Struct {
+fn row(response: &pb::TaskActionResponse, before: Option<&pb::TaskActionResponse>) -> Struct {
     let now = response.usage.unwrap_or_default();
     let earlier = before.and_then(|before| before.usage).filter(|earlier| earlier.at_ns < now.at_ns);
     // For a task that has just started, there is no earlier measurement.
@@ -154,7 +155,7 @@ mod tests {
 
     #[test]
     fn a_share_of_the_cpu_is_of_the_time_between_two_looks() {
-        let response = |at_ns, cpu_ns| pb::TaskAnswer {
+        let response = |at_ns, cpu_ns| pb::TaskActionResponse {
             task_id: "0t1".into(),
             task_name: "web.1".into(),
             node_name: "n1".into(),

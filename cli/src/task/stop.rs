@@ -3,7 +3,7 @@
 use super::send;
 use crate::{Context, pb};
 use anyhow::Result;
-use rswarm_proto::v1::task_ask::What;
+use rswarm_proto::v1::task_action_request::What;
 use std::io::Write as _;
 
 /// Stop tasks gracefully
@@ -26,13 +26,13 @@ impl Stop {
         let mut client = cx.client().await?;
         let grace_ns = self.timeout.map(|seconds| u64::from(seconds) * 1_000_000_000);
         cx.each(&self.tasks, async |cx, task| {
-            let ask = pb::TaskAsk {
+            let request = pb::TaskActionRequest {
                 task: task.to_owned(),
                 what: What::Stop.into(),
                 grace_ns,
                 ..Default::default()
             };
-            send(&mut client, ask).await?;
+            send(&mut client, request).await?;
             Ok(writeln!(cx.out, "{task}")?)
         })
         .await

@@ -5,7 +5,7 @@ use crate::output::table;
 use crate::output::units::{now_ms, rfc3339};
 use crate::{Context, pb};
 use anyhow::Result;
-use rswarm_proto::v1::task_ask::What;
+use rswarm_proto::v1::task_action_request::What;
 
 /// List the processes of a running task
 #[derive(Debug, clap::Args)]

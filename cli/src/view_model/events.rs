@@ -41,7 +41,8 @@ pub struct Event {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub node: String,
     /// Further details.
-    pub words: String,
+    #[serde(rename = "words")]
+    pub message: String,
 }
 
 /// The recent events, and a notification of new ones.
@@ -130,7 +131,7 @@ impl From<pb::Event> for Event {
             name: event.name,
             service: event.service,
             node: event.node,
-            words: details.join(", "),
+            message: details.join(", "),
         }
     }
 }

@@ -32,8 +32,8 @@ pub async fn history(
     tasks: &BTreeSet<String>,
     day: bool,
 ) -> Vec<UsageSeries> {
-    let ask = pb::UseRequest { history: true, day, ..Default::default() };
-    let measured = usage::measure(client, nodes, ask).await;
+    let request = pb::UseRequest { history: true, day, ..Default::default() };
+    let measured = usage::measure(client, nodes, request).await;
     measured.into_values().flat_map(|node| of_node(node, tasks)).collect()
 }
 

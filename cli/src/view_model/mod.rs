@@ -75,7 +75,7 @@ impl Responses {
         let services = client.control.list_services(brief).await?.into_inner();
         let tasks = cache.refresh(client, changed).await?;
         let age = *ages.lock().unwrap_or_else(PoisonError::into_inner);
-        let unconfirmed = age.and_then(|age| age.unheard).unwrap_or_default();
+        let unconfirmed = age.and_then(|age| age.staleness).unwrap_or_default();
         Ok(Self { status, services, tasks, unconfirmed })
     }
 }
@@ -132,9 +132,11 @@ pub struct Cluster {
     /// The total number of problems. Only the worst are listed.
     pub problems: u32,
     /// Commands that fix the managers' problems, one step each.
-    pub cures: Vec<String>,
+    #[serde(rename = "cures")]
+    pub remedies: Vec<String>,
     /// Why the cluster's state is unavailable; empty if it is available.
-    pub trouble: String,
+    #[serde(rename = "trouble")]
+    pub problem: String,
 }
 
 /// A problem, as `rswarm status` lists it.
@@ -151,7 +153,8 @@ pub struct Problem {
     /// The object's id; may be empty.
     pub id: String,
     /// The description.
-    pub words: String,
+    #[serde(rename = "words")]
+    pub message: String,
     /// 0 if unknown.
     pub since_ms: u64,
     /// A command that shows details.
@@ -211,21 +214,21 @@ impl Snapshot {
         let unsettled = self
             .tasks
             .values()
-            .filter(|task| !matches!(task.mood, DisplayStatus::Good | DisplayStatus::Ended));
+            .filter(|task| !matches!(task.display_status, DisplayStatus::Good | DisplayStatus::Ended));
         unsettled.for_each(|task| changed.add(&task.service));
         match Responses::fetch(client, ages, cache, changed).await.and_then(Self::new) {
             Ok(snapshot) => *self = snapshot,
             Err(error) => {
                 *cache = TaskCache::default();
-                self.cluster.trouble = error.what;
+                self.cluster.problem = error.what;
             }
         }
         self.events = events.last();
     }
 
     /// An empty snapshot with the reason why the cluster's state is unavailable.
-    pub fn unknown(trouble: impl Into<String>) -> Self {
-        let cluster = Cluster { trouble: trouble.into(), ..Cluster::default() };
+    pub fn unknown(problem: impl Into<String>) -> Self {
+        let cluster = Cluster { problem: problem.into(), ..Cluster::default() };
         Self { cluster, ..Self::default() }
     }
 }
@@ -233,7 +236,7 @@ impl Snapshot {
 fn cluster(status: &pb::StatusResponse, problems: u32, unconfirmed: Duration) -> Cluster {
     use pb::status_response::State;
     let leader = status.managers.iter().find(|manager| manager.leader);
-    let trouble = match status.state() {
+    let problem = match status.state() {
         State::Active => String::new(),
         State::Inactive => "this node is not part of a cluster; start one with `rswarm init`".into(),
         State::Pending => "this node belongs to a cluster but has not reached it yet".into(),
@@ -248,38 +251,38 @@ fn cluster(status: &pb::StatusResponse, problems: u32, unconfirmed: Duration) ->
         leaderless_since_ms: status.leaderless_since_ms,
         behind_s: if unconfirmed < STALE_AFTER { 0 } else { unconfirmed.as_secs() },
         problems,
-        cures: status.cures.clone(),
-        trouble,
+        remedies: status.remedies.clone(),
+        problem,
     }
 }
 
 /// The listed problems, and the total number of problems.
 fn problems(status: &pb::StatusResponse) -> (Vec<Problem>, u32) {
-    if status.troubles.is_empty() {
+    if status.problem_details.is_empty() {
         // Daemons of the first release send only unstructured messages.
-        let to_problem = |words: &String| Problem {
+        let to_problem = |message: &String| Problem {
             severity: "degraded".into(),
-            words: words.clone(),
+            message: message.clone(),
             ..Problem::default()
         };
         let all: Vec<Problem> = status.problems.iter().map(to_problem).collect();
         let count = u32::try_from(all.len()).unwrap_or(u32::MAX);
         return (all, count);
     }
-    let listed = u32::try_from(status.troubles.len()).unwrap_or(u32::MAX);
-    let count = status.trouble_counts.values().fold(0, |sum: u32, count| sum.saturating_add(*count));
-    let problem = |trouble: &pb::Trouble| Problem {
-        severity: trouble.severity.clone(),
-        kind: trouble.kind.clone(),
-        of: trouble.of.clone(),
+    let listed = u32::try_from(status.problem_details.len()).unwrap_or(u32::MAX);
+    let count = status.problem_counts.values().fold(0, |sum: u32, count| sum.saturating_add(*count));
+    let problem = |error: &pb::Problem| Problem {
+        severity: error.severity.clone(),
+        kind: error.kind.clone(),
+        of: error.of.clone(),
         // Messages about this node's membership are complete sentences.
-        name: if trouble.kind == "membership" { String::new() } else { trouble.name.clone() },
-        id: trouble.id.clone(),
-        words: trouble.words.clone(),
-        since_ms: trouble.since_ms,
-        command: trouble.command.clone(),
+        name: if error.kind == "membership" { String::new() } else { error.name.clone() },
+        id: error.id.clone(),
+        message: error.message.clone(),
+        since_ms: error.since_ms,
+        command: error.command.clone(),
     };
-    (status.troubles.iter().map(problem).collect(), count.max(listed))
+    (status.problem_details.iter().map(problem).collect(), count.max(listed))
 }
 
 #[cfg(test)]

@@ -17,7 +17,8 @@ pub struct Node {
     /// Whether the node is the leader.
     pub is_leader: bool,
     /// Its display status.
-    pub mood: DisplayStatus,
+    #[serde(rename = "mood")]
+    pub display_status: DisplayStatus,
     /// Whether it responds: `ready`, `down`, …
     pub status: &'static str,
     /// Whether it accepts tasks: `active`, `pause` or `drain`.
@@ -25,7 +26,8 @@ pub struct Node {
     /// When its status last changed.
     pub since_ms: u64,
     /// The reason for its status; may be empty.
-    pub words: String,
+    #[serde(rename = "words")]
+    pub message: String,
     /// Its CPU capacity, in nano-CPUs.
     pub nano_cpus: u64,
     /// The CPU that its tasks have reserved, in nano-CPUs.
@@ -43,11 +45,11 @@ impl Node {
             name: node.hostname.clone(),
             role: node.role.to_string(),
             is_leader,
-            mood: mood(node),
+            display_status: display_status(node),
             status: node.status.name(),
             availability: node.availability.name(),
             since_ms: node.status_since.0,
-            words: node.message.clone(),
+            message: node.message.clone(),
             nano_cpus: capacity.nano_cpus,
             reserved_nano_cpus: reserved.nano_cpus,
             memory_bytes: capacity.memory_bytes,
@@ -56,7 +58,7 @@ impl Node {
     }
 }
 
-fn mood(node: &model::Node) -> DisplayStatus {
+fn display_status(node: &model::Node) -> DisplayStatus {
     match (node.status, node.availability) {
         (NodeStatus::Ready, Availability::Active) => DisplayStatus::Good,
         (NodeStatus::Ready, Availability::Pause | Availability::Drain) | (NodeStatus::Left, _) => {

@@ -19,7 +19,8 @@ pub struct Service {
     /// `replicated`, `global`, `replicated-job` or `global-job`.
     pub mode: &'static str,
     /// Its display status.
-    pub mood: DisplayStatus,
+    #[serde(rename = "mood")]
+    pub display_status: DisplayStatus,
     /// Number of running tasks.
     pub running: u32,
     /// Number of desired tasks.
@@ -48,7 +49,8 @@ pub struct Update {
     /// When it began, or was completed.
     pub since_ms: u64,
     /// A human-readable message.
-    pub words: String,
+    #[serde(rename = "words")]
+    pub message: String,
     /// The id of the task whose failure paused the update; may be empty.
     pub failed_task: String,
 }
@@ -63,7 +65,7 @@ impl Service {
         let update = service.update_status.as_ref().map(Update::new);
         let is_done = total > 0 && completed >= total;
         let is_changing = update.as_ref().is_some_and(|update| update.is_open);
-        let mood = if is_impaired {
+        let display_status = if is_impaired {
             DisplayStatus::Bad
         } else if service.held {
             DisplayStatus::Waiting
@@ -81,7 +83,7 @@ impl Service {
             stack: service.declaration.as_ref().map(|set| set.owner.clone()).unwrap_or_default(),
             image: container.map(|one| without_digest(&one.image).to_owned()).unwrap_or_default(),
             mode: service.spec.mode.name(),
-            mood,
+            display_status,
             running,
             desired,
             completed,
@@ -102,7 +104,7 @@ impl Update {
             is_paused,
             is_open: !is_over,
             since_ms: status.completed_at.unwrap_or(status.started_at).0,
-            words: status.message.clone(),
+            message: status.message.clone(),
             failed_task: status.failed_task.map(|task| task.to_string()).unwrap_or_default(),
         }
     }

@@ -20,12 +20,14 @@ pub struct Task {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub node: String,
     /// Its display status.
-    pub mood: DisplayStatus,
+    #[serde(rename = "mood")]
+    pub display_status: DisplayStatus,
     /// The observed state: `running`.
     pub state: String,
     /// Why it is waiting, how it failed, or what is wrong with it; empty if it is healthy.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub words: String,
+    #[serde(rename = "words")]
+    pub message: String,
     /// When the state was reached.
     pub since_ms: u64,
     /// Number of earlier tasks in the slot that exited on their own.
@@ -68,7 +70,7 @@ pub(super) fn all(
             }
         }
     }
-    let shown = tasks.iter().filter(|task| task.is_live()).chain(failed.into_values());
+    let rendered = tasks.iter().filter(|task| task.is_live()).chain(failed.into_values());
     let one = |task: &model::Task| {
         let is_lost = task.is_live() && task.node.is_some_and(|node| lost.contains(&node.to_string()));
         let is_past =
@@ -76,20 +78,20 @@ pub(super) fn all(
         let is_outdated = versions.get(&task.service).is_some_and(|version| *version != task.spec_version);
         (task.id.to_string(), Task::new(task, is_lost, is_past, is_outdated))
     };
-    shown.map(one).collect()
+    rendered.map(one).collect()
 }
 
 impl Task {
     fn new(task: &model::Task, is_lost: bool, is_past: bool, is_outdated: bool) -> Self {
-        let mood = mood(task, is_lost);
+        let display_status = display_status(task, is_lost);
         let at = if task.status.at == Timestamp::default() { task.meta.created_at } else { task.status.at };
         Self {
             name: task.name(),
             service: task.service.to_string(),
             node: task.node.map(|node| node.to_string()).unwrap_or_default(),
-            mood: if is_past { DisplayStatus::Ended } else { mood },
+            display_status: if is_past { DisplayStatus::Ended } else { display_status },
             state: task.observed.to_string(),
-            words: words(task, mood, is_lost),
+            message: message(task, display_status, is_lost),
             since_ms: at.0,
             failures: task.failures,
             is_outdated,
@@ -98,7 +100,7 @@ impl Task {
     }
 }
 
-fn mood(task: &model::Task, is_lost: bool) -> DisplayStatus {
+fn display_status(task: &model::Task, is_lost: bool) -> DisplayStatus {
     match task.observed {
         _ if is_lost => DisplayStatus::Bad,
         Observed::Running if !task.is_wanted() => DisplayStatus::Busy,
@@ -118,12 +120,12 @@ fn mood(task: &model::Task, is_lost: bool) -> DisplayStatus {
     }
 }
 
-fn words(task: &model::Task, mood: DisplayStatus, is_lost: bool) -> String {
+fn message(task: &model::Task, display_status: DisplayStatus, is_lost: bool) -> String {
     if is_lost {
         return "its node is unresponsive".into();
     }
     let limit_bytes = task.spec.resources.limits.memory_bytes;
-    match (mood, task.observed) {
+    match (display_status, task.observed) {
         (DisplayStatus::Good | DisplayStatus::Ended, _) => String::new(),
         (_, Observed::Running) if !task.is_wanted() => "is being stopped".into(),
         (_, Observed::Running) => health_text(task).unwrap_or_default().trim_matches(['(', ')']).to_owned(),
@@ -131,8 +133,8 @@ fn words(task: &model::Task, mood: DisplayStatus, is_lost: bool) -> String {
             format!("{OUT_OF_MEMORY}; its limit is {}", memory(limit_bytes))
         }
         _ => {
-            let words = task.status_text();
-            if words == task.observed.to_string() { String::new() } else { words }
+            let message = task.status_text();
+            if message == task.observed.to_string() { String::new() } else { message }
         }
     }
 }

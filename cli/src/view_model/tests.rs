@@ -34,8 +34,8 @@ fn running(id: u64, slot: u32, node: u64) -> TaskModel {
 
 #[test]
 fn only_jobs_are_said_to_complete() {
-    let shown = picture(answers(&[running(1, 1, 1)])).services;
-    assert!(shown.values().all(|service| (service.running, service.total) == (1, 0)));
+    let rendered = picture(answers(&[running(1, 1, 1)])).services;
+    assert!(rendered.values().all(|service| (service.running, service.total) == (1, 0)));
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn a_waiting_task_has_its_reason_and_a_running_one_needs_none() {
     let tasks = picture(answers(&[running(1, 1, 1), waiting, sick])).tasks;
     let of = |name: &str| {
         let task = tasks.values().find(|task| task.name == name);
-        task.map(|task| (task.mood, task.words.as_str()))
+        task.map(|task| (task.display_status, task.message.as_str()))
     };
     assert_eq!(of("web.1"), Some((DisplayStatus::Good, "")));
     assert_eq!(of("web.2"), Some((DisplayStatus::Waiting, "insufficient memory on 2 nodes")));
@@ -62,8 +62,8 @@ fn only_the_last_failure_of_a_slot_is_kept() {
         picture(answers(&[failed(1, 1), failed(2, 1), running(3, 1, 1), failed(4, 2), stopped])).tasks;
     let find = |id: u64| tasks.get(&rswarm_control::TaskId(id).to_string());
     assert_eq!(tasks.len(), 3);
-    assert!(find(2).is_some_and(|task| task.is_past && task.mood == DisplayStatus::Ended));
-    assert!(find(4).is_some_and(|task| !task.is_past && task.mood == DisplayStatus::Bad));
+    assert!(find(2).is_some_and(|task| task.is_past && task.display_status == DisplayStatus::Ended));
+    assert!(find(4).is_some_and(|task| !task.is_past && task.display_status == DisplayStatus::Bad));
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn a_task_that_was_killed_for_its_memory_names_its_limit() {
     spec.resources.limits.memory_bytes = 128 << 20;
     killed.spec = spec.into();
     let tasks = picture(answers(&[killed])).tasks;
-    let words: Vec<&str> = tasks.values().map(|task| task.words.as_str()).collect();
+    let words: Vec<&str> = tasks.values().map(|task| task.message.as_str()).collect();
     assert_eq!(words, ["killed by the kernel: out of memory; its limit is 128MiB"]);
 }
 
@@ -86,7 +86,8 @@ fn tasks_on_a_lost_node_are_not_called_running() {
     assert!(
         tasks
             .values()
-            .all(|task| task.mood == DisplayStatus::Bad && task.words == "its node is unresponsive")
+            .all(|task| task.display_status == DisplayStatus::Bad
+                && task.message == "its node is unresponsive")
     );
 }
 
@@ -94,18 +95,19 @@ fn tasks_on_a_lost_node_are_not_called_running() {
 fn a_service_with_a_problem_is_bad_and_a_warning_is_none() {
     let mut answers = answers(&[running(1, 1, 1), running(2, 2, 1), running(3, 3, 2)]);
     let id = samples::service("web").id.to_string();
-    let mood = |answers: &Responses| picture(answers.clone()).services.values().next().map(|web| web.mood);
-    assert_eq!(mood(&answers), Some(DisplayStatus::Good));
-    let trouble = |severity: &str| pb::Trouble {
+    let display_status =
+        |answers: &Responses| picture(answers.clone()).services.values().next().map(|web| web.display_status);
+    assert_eq!(display_status(&answers), Some(DisplayStatus::Good));
+    let problem = |severity: &str| pb::Problem {
         severity: severity.into(),
         of: "service".into(),
         id: id.clone(),
         ..Default::default()
     };
-    answers.status.troubles = vec![trouble("warning")];
-    assert_eq!(mood(&answers), Some(DisplayStatus::Good));
-    answers.status.troubles = vec![trouble("degraded")];
-    assert_eq!(mood(&answers), Some(DisplayStatus::Bad));
+    answers.status.problem_details = vec![problem("warning")];
+    assert_eq!(display_status(&answers), Some(DisplayStatus::Good));
+    answers.status.problem_details = vec![problem("degraded")];
+    assert_eq!(display_status(&answers), Some(DisplayStatus::Bad));
 }
 
 #[test]
@@ -124,5 +126,5 @@ fn a_node_without_a_cluster_says_how_to_begin() {
     let status =
         pb::StatusResponse { state: pb::status_response::State::Inactive.into(), ..Default::default() };
     let picture = picture(Responses { status, ..Responses::default() });
-    assert!(picture.cluster.trouble.contains("`rswarm init`"));
+    assert!(picture.cluster.problem.contains("`rswarm init`"));
 }

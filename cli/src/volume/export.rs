@@ -1,6 +1,6 @@
 //! `rswarm volume export data -o data.tar`
 
-use crate::failure::refused;
+use crate::failure::rejected;
 use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_client::checked;
@@ -61,7 +61,7 @@ impl Export {
         let mut file = output.as_ref().map(create).transpose()?;
         let (mut progress, mut bytes) = (cx.progress(), 0);
         while let Some(chunk) =
-            chunks.message().await.map_err(|status| refused(&status)).with_context(what)?
+            chunks.message().await.map_err(|status| rejected(&status)).with_context(what)?
         {
             if chunk.is_in_use {
                 cx.warn(&[format!(

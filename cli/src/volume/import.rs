@@ -1,7 +1,7 @@
 //! `rswarm volume import data ./pgdata`
 
 use super::{cluster, relocate};
-use crate::failure::refused;
+use crate::failure::rejected;
 use crate::output::units;
 use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
@@ -113,9 +113,9 @@ async fn upload(
             // A read error takes precedence, because the daemon only saw a truncated archive.
             Err(status) if feeder.is_finished() => {
                 feeder.await?.with_context(unreadable)?;
-                return Err(refused(&status).into());
+                return Err(rejected(&status).into());
             }
-            Err(status) => return Err(refused(&status).into()),
+            Err(status) => return Err(rejected(&status).into()),
         };
         if response.done {
             progress.clear(&mut cx.err)?;

@@ -107,7 +107,7 @@ async fn follow(
     let services =
         await_arrival(cx, client, moving).await.with_context(|| format!("`{name}` was not moved"))?;
     for (service, status) in checked::<_, Service>(before.services)?.iter().zip(before.statuses) {
-        let is_standalone = service.spec.task.containers.iter().any(|container| container.profile.standalone);
+        let is_standalone = service.spec.task.containers.iter().any(|container| container.options.standalone);
         let was_running = status.desired > 0 && status.running >= status.desired;
         if services.contains(&service.spec.name)
             && was_running

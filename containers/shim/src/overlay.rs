@@ -29,8 +29,8 @@ fn mount_layers(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     }
     let overlay = FileSystem::open("overlay")?;
     let set = |key: &str, path: &Path| {
-        let refused = |error| Failure::io(format_args!("overlay {key}={}", path.display()), &error);
-        overlay.set(key, Some(path.as_os_str().as_encoded_bytes())).map_err(refused)
+        let rejected = |error| Failure::io(format_args!("overlay {key}={}", path.display()), &error);
+        overlay.set(key, Some(path.as_os_str().as_encoded_bytes())).map_err(rejected)
     };
     launch.lower.iter().try_for_each(|layer| set("lowerdir+", layer))?;
     if sys::in_user_namespace() {

@@ -352,7 +352,7 @@ impl Command {
             list.iter().map(|text| text.as_ptr()).chain([ptr::null()]).collect::<Vec<*const libc::c_char>>()
         };
         let (args, env) = (pointers(&self.args), pointers(&self.env));
-        let mut refused = None;
+        let mut rejected = None;
         for candidate in &self.candidates {
             // SAFETY: null-terminated arrays of C strings that outlive the call.
             unsafe { libc::execve(candidate.as_ptr(), args.as_ptr(), env.as_ptr()) };
@@ -360,11 +360,11 @@ impl Command {
             match error.raw_os_error() {
                 Some(libc::ENOENT | libc::ENOTDIR) => {}
                 // A later `PATH` entry may have an executable file.
-                Some(libc::EACCES) => refused = Some(error),
+                Some(libc::EACCES) => rejected = Some(error),
                 _ => return self.failure(126, &error_message(&error)),
             }
         }
-        match refused {
+        match rejected {
             Some(error) => self.failure(126, &error_message(&error)),
             None if self.name.contains('/') => self.failure(127, "no such file or directory"),
             None => self.failure(127, "executable file not found in $PATH"),

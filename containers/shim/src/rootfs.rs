@@ -164,12 +164,12 @@ fn detached(
                 if (kind, key) == ("devpts", "gid") && sys::in_user_namespace() {
                     continue;
                 }
-                let refused = |error| Failure::io(format_args!("option {key}"), &error);
+                let rejected = |error| Failure::io(format_args!("option {key}"), &error);
                 let group =
                     value.and_then(|value| value.parse().ok()).filter(|_| matches!(key, "uid" | "gid"));
                 let group = group.and_then(|gid| Some(users?.host_id(gid))).transpose()?;
                 let value = group.map(|gid| gid.to_string()).or(value.map(str::to_owned));
-                file_system.set(key, value.as_deref().map(str::as_bytes)).map_err(refused)?;
+                file_system.set(key, value.as_deref().map(str::as_bytes)).map_err(rejected)?;
             }
             let mounted = file_system.mount(attributes)?;
             if kind == "tmpfs" && mount.destination == "/dev" {
@@ -377,8 +377,8 @@ fn set_sysctls(bundle: &Bundle, root: &OwnedFd) -> Result<()> {
                 return Err(Failure::setup(format!("set {name}: {path} is not in proc")));
             }
             let written = libc::write(file.as_raw_fd(), value.as_ptr().cast(), value.len());
-            let refused = io::Error::last_os_error().raw_os_error() == Some(libc::EINVAL);
-            if written < 0 && refused && sys::in_user_namespace() {
+            let rejected = io::Error::last_os_error().raw_os_error() == Some(libc::EINVAL);
+            if written < 0 && rejected && sys::in_user_namespace() {
                 // The value refers to unmapped group IDs.
                 continue;
             }

@@ -153,7 +153,7 @@ impl Devices {
         hooks_run: bool,
         request: &mut ContainerRequest,
     ) -> Result<()> {
-        let named = spec.profile.devices.iter().filter(|device| device.is_cdi());
+        let named = spec.options.devices.iter().filter(|device| device.is_cdi());
         let named = named.map(|device| device.source.clone());
         let given = task
             .claims
@@ -214,8 +214,8 @@ fn apply(edits: &Edits, hooks_run: bool, request: &mut ContainerRequest) -> Resu
             target: node.path.clone(),
             access: node.permissions.clone().filter(|text| !text.is_empty()).unwrap_or_else(|| "rwm".into()),
         };
-        request.profile.devices.retain(|known| known.target != device.target);
-        request.profile.devices.push(device);
+        request.options.devices.retain(|known| known.target != device.target);
+        request.options.devices.push(device);
     }
     for mount in &edits.mounts {
         let kind = mount.kind.as_deref().unwrap_or_default();
@@ -232,7 +232,7 @@ fn apply(edits: &Edits, hooks_run: bool, request: &mut ContainerRequest) -> Resu
             readonly: mount.options.iter().any(|option| option == "ro"),
         });
     }
-    request.profile.groups.extend(edits.groups.iter().map(ToString::to_string));
+    request.options.groups.extend(edits.groups.iter().map(ToString::to_string));
     Ok(())
 }
 
@@ -284,16 +284,16 @@ mod tests {
         let request = give(&devices, "example.com/gpu=all").unwrap();
         assert_eq!(request.env, ["OTHER=1", "DRIVER=5", "ALL=1"]);
         let targets: Vec<&str> =
-            request.profile.devices.iter().map(|device| device.target.as_str()).collect();
+            request.options.devices.iter().map(|device| device.target.as_str()).collect();
         assert_eq!(targets, ["/dev/gpu0", "/dev/gpu1"]);
         assert_eq!(
-            (request.profile.devices[0].source.as_str(), request.profile.devices[0].access.as_str()),
+            (request.options.devices[0].source.as_str(), request.options.devices[0].access.as_str()),
             ("/dev/null", "rw")
         );
         // Edits shared by both devices are present once.
         let mut request = request;
         devices.add_device("example.com/gpu=0", false, &mut request).unwrap();
-        assert_eq!(request.profile.devices.len(), 2);
+        assert_eq!(request.options.devices.len(), 2);
         assert!(
             matches!(&request.mounts[..], [Mount::Bind { target, readonly: true, .. }] if target == "/driver")
         );
@@ -322,7 +322,7 @@ mod tests {
     #[test]
     fn an_unsupported_edit_is_refused_by_name() {
         let spec = |edits: serde_json::Value| json!({"cdiVersion": "1.1.0", "kind": "a.b/c", "devices": [{"name": "x", "containerEdits": edits}]});
-        for (edits, words) in [
+        for (edits, message) in [
             (json!({"hooks": [{"hookName": "createContainer", "path": "/bin/true"}]}), "--runtime"),
             (json!({"netDevices": [{"hostInterfaceName": "a", "name": "b"}]}), "`netDevices`"),
             (json!({"intelRdt": {"closID": "x"}}), "`intelRdt`"),
@@ -333,7 +333,7 @@ mod tests {
         ] {
             let (_base, devices) = read(&[("etc/a.json", spec(edits))]);
             let error = give(&devices, "a.b/c=x").unwrap_err();
-            assert!(error.contains(words) && error.contains("a.json"), "{error}");
+            assert!(error.contains(message) && error.contains("a.json"), "{error}");
         }
         let (_base, devices) = read(&[("etc/gpu.json", gpus())]);
         let error = give(&devices, "example.com/gpu=7").unwrap_err();

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 
-use rswarm_control::model::Profile;
+use rswarm_control::model::RuntimeOptions;
 
 const DEFAULT: &str = "rswarm-default";
 const DEFAULT_TEXT: &str = include_str!("apparmor.profile");
@@ -38,7 +38,7 @@ impl AppArmor {
     /// The profile for a container that requests `wanted`; empty for none. A named profile is never silently dropped.
     pub(super) fn choose(&self, wanted: &str) -> Result<String, String> {
         match wanted {
-            Profile::UNCONFINED => Ok(String::new()),
+            RuntimeOptions::UNCONFINED => Ok(String::new()),
             "" if self.is_enabled && (is_loaded(DEFAULT) || self.load_default()) => Ok(DEFAULT.into()),
             "" => Ok(String::new()),
             name if !self.is_enabled => {

@@ -8,7 +8,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use oci_spec::runtime::Spec;
-use rswarm_control::model::{Device, Profile, Propagation, Ulimit, Userns};
+use rswarm_control::model::{Device, Propagation, RuntimeOptions, Ulimit, Userns};
 use rswarm_shim::cgroup::Cgroup;
 use rswarm_shim::protocol::{
     CONFIG_FILE, LAUNCH_FILE, Launch, OWNED, ROOT_DIR, SECCOMP_FILE, StopOptions, WindowSize,
@@ -113,15 +113,15 @@ pub(super) fn write(
     let hostname = hostname(request);
     fs::write(directory.join("hostname"), format!("{hostname}\n"))?;
     let (mut hosts, mut resolv_conf) = (hosts(request, hostname), resolv_conf(request));
-    if request.profile.host_network {
-        let Profile { hosts: own, dns, .. } = &request.profile;
+    if request.options.host_network {
+        let RuntimeOptions { hosts: own, dns, .. } = &request.options;
         hosts = host_network::hosts(own, &host_network::read_host_file("hosts"));
         let node = host_network::resolv_conf(dns, &host_network::read_host_file("resolv.conf"));
         resolv_conf.insert_str(0, &node);
     }
     fs::write(directory.join("hosts"), hosts)?;
     fs::write(directory.join("resolv.conf"), resolv_conf)?;
-    let filter = seccomp::encoded(&request.profile.seccomp, &capabilities(request, cgroup));
+    let filter = seccomp::encoded(&request.options.seccomp, &capabilities(request, cgroup));
     if let Some(filter) = filter.map_err(io::Error::other)? {
         fs::write(directory.join(SECCOMP_FILE), filter)?;
     }
@@ -133,10 +133,10 @@ pub(super) fn write(
         upper: home.join(LAYER[0]),
         work: home.join(LAYER[1]),
         user: request.user.clone(),
-        groups: request.profile.groups.clone(),
+        groups: request.options.groups.clone(),
         init: request.init,
-        stdin: request.profile.stdin,
-        awaits_listener: request.profile.awaits_listener,
+        stdin: request.options.stdin,
+        awaits_listener: request.options.awaits_listener,
         tty: request.tty.then_some(TERMINAL),
         cgroup: cgroup.cloned(),
         shims: shims.cloned(),
@@ -161,11 +161,11 @@ fn hostname(request: &ContainerRequest) -> &str {
 fn hosts(request: &ContainerRequest, hostname: &str) -> String {
     let mut text = String::from("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n");
     // Resolvers treat the first name of an address as the FQDN.
-    let names = match request.profile.domainname.as_str() {
+    let names = match request.options.domainname.as_str() {
         "" => hostname.to_owned(),
         domain => format!("{hostname}.{domain} {hostname}"),
     };
-    let extra = request.profile.hosts.iter().map(|(name, address)| (name.as_str(), address));
+    let extra = request.options.hosts.iter().map(|(name, address)| (name.as_str(), address));
     let own = request.addresses.iter().map(|address| (names.as_str(), address));
     for (name, address) in extra.chain(own) {
         let _ = writeln!(text, "{address}\t{name}");
@@ -174,7 +174,7 @@ fn hosts(request: &ContainerRequest, hostname: &str) -> String {
 }
 
 fn resolv_conf(request: &ContainerRequest) -> String {
-    let dns = &request.profile.dns;
+    let dns = &request.options.dns;
     let mut text = String::new();
     for server in &dns.servers {
         let _ = writeln!(text, "nameserver {server}");
@@ -192,11 +192,11 @@ fn spec(request: &ContainerRequest, home: &Path, meta: &Meta, memory_files: &Mem
     let held = capabilities(request, cgroup);
     let capabilities: Vec<String> = held.iter().map(|name| format!("CAP_{name}")).collect();
     let mut namespaces = vec![json!({"type": "mount"}), json!({"type": "uts"})];
-    let Profile { privileged, host_pid, host_ipc, .. } = request.profile;
+    let RuntimeOptions { privileged, host_pid, host_ipc, .. } = request.options;
     namespaces.extend((!host_pid).then(|| json!({"type": "pid"})));
     namespaces.extend((!host_ipc).then(|| json!({"type": "ipc"})));
     // A container without this entry stays in the daemon's network namespace.
-    if !request.profile.host_network {
+    if !request.options.host_network {
         namespaces.push(match &request.netns {
             Some(path) => json!({"type": "network", "path": path}),
             None => json!({"type": "network"}),
@@ -219,33 +219,33 @@ fn spec(request: &ContainerRequest, home: &Path, meta: &Meta, memory_files: &Mem
         sysctls.insert("net.ipv4.ip_unprivileged_port_start".into(), json!("0"));
         sysctls.insert("net.ipv4.ping_group_range".into(), json!("0 2147483647"));
     }
-    if !request.profile.domainname.is_empty() {
-        sysctls.insert("kernel.domainname".into(), json!(request.profile.domainname));
+    if !request.options.domainname.is_empty() {
+        sysctls.insert("kernel.domainname".into(), json!(request.options.domainname));
     }
-    sysctls.extend(request.profile.sysctls.iter().map(|(name, value)| (name.clone(), json!(value))));
+    sysctls.extend(request.options.sysctls.iter().map(|(name, value)| (name.clone(), json!(value))));
     // Device nodes cannot be created in a user namespace, so they are bind-mounted there.
     let bound = in_user_namespace();
     let all = if privileged && !bound { host_devices(request) } else { Vec::new() };
     let devices: Vec<Value> =
-        request.profile.devices.iter().chain(&all).filter(|_| !bound).filter_map(device_node).collect();
+        request.options.devices.iter().chain(&all).filter(|_| !bound).filter_map(device_node).collect();
     let (uid, gid) = numeric(&request.user);
     // Only an external runtime needs the seccomp policy in the spec; the shim gets the compiled filter.
-    let policy = meta.runtime.is_some().then(|| seccomp::policy(&request.profile.seccomp).ok().flatten());
+    let policy = meta.runtime.is_some().then(|| seccomp::policy(&request.options.seccomp).ok().flatten());
     json!({
         "ociVersion": "1.0.2",
         "hostname": hostname(request),
         "root": {"path": ROOT_DIR, "readonly": request.privileges.read_only_root},
         "process": {
             "terminal": request.tty,
-            "user": {"uid": uid, "gid": gid, "additionalGids": numbers(&request.profile.groups)},
+            "user": {"uid": uid, "gid": gid, "additionalGids": numbers(&request.options.groups)},
             "args": request.args,
             "env": environment(request),
             "cwd": if request.workdir.is_empty() { "/" } else { &request.workdir },
             "capabilities": {"bounding": capabilities, "effective": capabilities, "permitted": capabilities},
             "rlimits": rlimits(request),
-            "noNewPrivileges": !request.profile.new_privileges,
-            "apparmorProfile": Some(&request.profile.apparmor).filter(|name| !name.is_empty()),
-            "oomScoreAdj": request.profile.oom_score_adj,
+            "noNewPrivileges": !request.options.new_privileges,
+            "apparmorProfile": Some(&request.options.apparmor).filter(|name| !name.is_empty()),
+            "oomScoreAdj": request.options.oom_score_adj,
         },
         "mounts": mounts(request, home, bound, memory_files),
         "hooks": hooks(request),
@@ -284,7 +284,7 @@ fn hooks(request: &ContainerRequest) -> Option<Value> {
 }
 
 fn rlimits(request: &ContainerRequest) -> Vec<Value> {
-    let mut limits = request.profile.ulimits.clone();
+    let mut limits = request.options.ulimits.clone();
     limits.entry("nofile".into()).or_insert(Ulimit { soft: 65_536, hard: 65_536 });
     let json = |(name, limit): (&String, &Ulimit)| json!({"type": format!("RLIMIT_{}", name.to_uppercase()), "soft": limit.soft, "hard": limit.hard});
     limits.iter().map(json).collect()
@@ -294,7 +294,7 @@ fn rlimits(request: &ContainerRequest) -> Vec<Value> {
 fn host_devices(request: &ContainerRequest) -> Vec<Device> {
     const OWN: [&str; 6] = ["/dev/console", "/dev/fd", "/dev/mqueue", "/dev/ptmx", "/dev/pts", "/dev/shm"];
     let taken = || {
-        let devices = request.profile.devices.iter().map(|device| device.target.as_str());
+        let devices = request.options.devices.iter().map(|device| device.target.as_str());
         OWN.into_iter().chain(devices).chain(request.mounts.iter().map(Mount::target))
     };
     let (mut devices, mut directories) = (Vec::new(), vec![PathBuf::from("/dev")]);
@@ -329,7 +329,7 @@ fn numbers(groups: &[String]) -> Vec<u32> {
 
 /// Whether the container joins the daemon's network namespace, whose settings it must not change.
 fn shares_our_network(request: &ContainerRequest) -> bool {
-    if request.profile.host_network {
+    if request.options.host_network {
         return true;
     }
     let inode = |path: &Path| fs::metadata(path).map(|data| data.ino()).ok();
@@ -356,7 +356,7 @@ const ALL: &str = "ALL";
 fn capabilities(request: &ContainerRequest, cgroup: Option<&Cgroup>) -> BTreeSet<&'static str> {
     let guarded = cgroup.is_some_and(|cgroup| cgroup.layout.restricts_devices());
     let named = |names: &[String]| names.iter().filter_map(|name| capability(name)).collect::<BTreeSet<_>>();
-    let (added, dropped) = (named(&request.profile.cap_add), named(&request.profile.cap_drop));
+    let (added, dropped) = (named(&request.options.cap_add), named(&request.options.cap_drop));
     let base = if added.contains(ALL) { &ALL_CAPABILITIES[..] } else { &CAPABILITIES[..] };
     let mut set: BTreeSet<&str> =
         base.iter().copied().filter(|name| guarded || *name != MAKE_DEVICES || added.contains(ALL)).collect();
@@ -399,11 +399,11 @@ fn resources(request: &ContainerRequest) -> Value {
             allow(5, Some(0)), allow(5, Some(2)), allow(136, None),
         ],
     });
-    if request.profile.privileged {
+    if request.options.privileged {
         resources["devices"] =
             json!(["c", "b"].map(|kind| json!({"allow": true, "type": kind, "access": "rwm"})));
     } else if let Value::Array(rules) = &mut resources["devices"] {
-        for device in &request.profile.devices {
+        for device in &request.options.devices {
             let Ok((block, major, minor)) = device_numbers(Path::new(&device.source)) else { continue };
             let kind = if block { "b" } else { "c" };
             let access = &device.access;
@@ -452,8 +452,8 @@ fn mounts(
     let bind = |target: &str, source: PathBuf, options: &[&str]| json!({"destination": target, "type": "bind", "source": source, "options": options});
     let hardened = ["nosuid", "noexec", "nodev"];
     let with = |more: &[&'static str]| [&hardened[..], more].concat();
-    let shm = format!("size={}", request.profile.shm_bytes.unwrap_or(64 << 20));
-    let Profile { privileged, host_ipc, .. } = request.profile;
+    let shm = format!("size={}", request.options.shm_bytes.unwrap_or(64 << 20));
+    let RuntimeOptions { privileged, host_ipc, .. } = request.options;
     let system = with(if privileged { &["rw"] } else { &["ro"] });
     let mut mounts = vec![
         file_system("/proc", "proc", &hardened),
@@ -479,7 +479,7 @@ fn mounts(
             mounts.push(bind(&target, home.join(name), &["bind", "nosuid", "nodev"]));
         }
     }
-    for device in request.profile.devices.iter().filter(|_| devices_bound) {
+    for device in request.options.devices.iter().filter(|_| devices_bound) {
         mounts.push(bind(&device.target, (&device.source).into(), &["bind", "nosuid", "noexec"]));
     }
     for mount in &request.mounts {
@@ -502,7 +502,7 @@ fn mounts(
             }
         });
     }
-    let owned = (request.profile.userns == Userns::Auto).then_some(OWNED);
+    let owned = (request.options.userns == Userns::Auto).then_some(OWNED);
     let options: Vec<&str> = ["bind", "nosuid", "nodev", "ro"].into_iter().chain(owned).collect();
     for (number, file) in request.files.iter().enumerate() {
         mounts.push(bind(&file.target, memory_files.source(&request.id, number), &options));

@@ -16,13 +16,13 @@ pub(super) async fn connect(running: &Running, port: u16) -> io::Result<TcpStrea
     let running = running.clone();
     let (v4_socket, v6_socket) = blocking(move || sockets_inside(&running)).await?;
     let v4 = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port);
-    let refused = match over(v4_socket, v4).await {
+    let rejected = match over(v4_socket, v4).await {
         Ok(stream) => return Ok(stream),
         Err(error) => error,
     };
-    let Some(socket) = v6_socket else { return Err(refused) };
+    let Some(socket) = v6_socket else { return Err(rejected) };
     // The IPv4 error is reported, because servers rarely listen on IPv6 alone.
-    over(socket, SocketAddr::new(IpAddr::V6(Ipv6Addr::LOCALHOST), port)).await.map_err(|_| refused)
+    over(socket, SocketAddr::new(IpAddr::V6(Ipv6Addr::LOCALHOST), port)).await.map_err(|_| rejected)
 }
 
 async fn over(socket: OwnedFd, to: SocketAddr) -> io::Result<TcpStream> {

@@ -213,14 +213,14 @@ impl Executor {
             users: self.users(request)?,
             runtime: inner.runtime.as_ref().map(|runtime| runtime.path.clone()),
         };
-        let apparmor = inner.apparmor.choose(&request.profile.apparmor);
+        let apparmor = inner.apparmor.choose(&request.options.apparmor);
         let apparmor = apparmor.map_err(|reason| Error::Invalid { id: request.id.clone(), reason })?;
         remove_directory(&partial).map_err(what())?;
         let write = || -> io::Result<()> {
             fs::create_dir(&partial)?;
             let shims = cgroup(shims_path(&inner.config));
             let mut request = request.clone();
-            request.profile.apparmor.clone_from(&apparmor);
+            request.options.apparmor.clone_from(&apparmor);
             request.limits = request.limits.without(&inner.lacks);
             request.lower.push(inner.base_layer.clone());
             inner.memory_files.write(&request.id, &request.files, meta.users)?;
@@ -242,18 +242,18 @@ impl Executor {
     /// Allocates the host ID range for a container with a user namespace. The caller holds `id_allocation`, so no two
     /// containers get the same range.
     pub(super) fn users(&self, request: &ContainerRequest) -> Result<Option<Ids>> {
-        if request.profile.userns == Userns::Host {
+        if request.options.userns == Userns::Host {
             return Ok(None);
         }
-        let refused = |reason: &str| Err(Error::Invalid { id: request.id.clone(), reason: reason.into() });
+        let rejected = |reason: &str| Err(Error::Invalid { id: request.id.clone(), reason: reason.into() });
         if in_user_namespace() {
-            return refused("cannot create a user namespace: this node already runs in one");
+            return rejected("cannot create a user namespace: this node already runs in one");
         }
         let entries = self.entries();
         let taken = entries.values().filter_map(|entry| entry.meta.users);
         match self.inner.config.user_ids.free(taken) {
             Some(ids) => Ok(Some(ids)),
-            None => refused("this node has no free ID range for a user namespace"),
+            None => rejected("this node has no free ID range for a user namespace"),
         }
     }
 

@@ -297,18 +297,18 @@ impl Executor {
         run_to_completion(async move {
             let request = blocking(move || request::check(&request).map(|()| request)).await?;
             let runtime = executor.inner.runtime.as_ref();
-            let refused = match runtime {
-                Some(runtime) => runtime.refuses(&request),
+            let rejected = match runtime {
+                Some(runtime) => runtime.rejects(&request),
                 None => {
                     (!request.hooks.is_empty()).then(|| "OCI hooks require an external runtime".to_owned())
                 }
             };
-            let refused = refused.or_else(|| executor.lacks_huge_pages(&request.limits));
-            if let Some(reason) = refused {
+            let rejected = rejected.or_else(|| executor.lacks_huge_pages(&request.limits));
+            if let Some(reason) = rejected {
                 return Err(Error::Invalid { id: request.id, reason });
             }
             let _creation = executor.inner.creation(&request.id).lock().await;
-            let _ids = match request.profile.userns {
+            let _ids = match request.options.userns {
                 Userns::Auto => Some(executor.inner.id_allocation.lock().await),
                 Userns::Host => None,
             };

@@ -180,7 +180,7 @@ async fn http(running: &Running, port: u16, path: &str) -> Result<String, String
     };
     let mut check = std::pin::pin!(check);
     tokio::select! {
-        answer = &mut check => answer,
+        reply = &mut check => reply,
         // The server may have responded before it closed the connection; otherwise the request fails.
         _ = connection => check.await,
     }

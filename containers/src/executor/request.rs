@@ -11,7 +11,7 @@ pub use rswarm_shim::protocol::{LogDriver, LogOptions};
 use rswarm_shim::protocol::JOURNAL_SOCKET;
 
 use super::{Error, MemoryFile, bundle, seccomp};
-use rswarm_control::model::{Profile, Propagation, Seccomp, is_namespaced};
+use rswarm_control::model::{Propagation, RuntimeOptions, Seccomp, is_namespaced};
 
 /// The request for a container. Paths on this machine are absolute.
 #[derive(Clone, Debug, Default)]
@@ -62,7 +62,7 @@ pub struct ContainerRequest {
     /// Fields of every journal entry, for a log that is kept in the journal.
     pub journal: Vec<(String, String)>,
     /// The container's options. Devices are given by their paths on this machine.
-    pub profile: Profile,
+    pub options: RuntimeOptions,
     /// Further privileges.
     pub privileges: Privileges,
     /// PID 1 is rswarm's init, which forwards signals and reaps zombies.
@@ -96,7 +96,7 @@ impl ContainerRequest {
             Mount::Bind { source, .. } => Some(source.clone()),
             Mount::Tmpfs { .. } => None,
         });
-        binds.chain(self.profile.devices.iter().map(|device| (&device.source).into())).collect()
+        binds.chain(self.options.devices.iter().map(|device| (&device.source).into())).collect()
     }
 }
 
@@ -175,7 +175,7 @@ impl Mount {
     }
 }
 
-/// Privilege settings that are not part of the container options in `Profile`.
+/// Privilege settings that are not part of the container options in `RuntimeOptions`.
 #[derive(Clone, Debug, Default)]
 pub struct Privileges {
     /// The root file system is read-only.
@@ -183,90 +183,90 @@ pub struct Privileges {
 }
 
 pub(super) fn check(request: &ContainerRequest) -> Result<(), Error> {
-    let refuse = |reason: String| Err(Error::Invalid { id: request.id.clone(), reason });
+    let reject = |reason: String| Err(Error::Invalid { id: request.id.clone(), reason });
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if request.id.is_empty()
         || request.id.len() > 128
         || !request.id.bytes().all(plain)
         || request.id.starts_with('.')
     {
-        return refuse(
+        return reject(
             "the ID must be 1 to 128 letters, digits, '-', '_' and '.', and cannot start with '.'".into(),
         );
     }
     if request.lower.is_empty() {
-        return refuse("it has no layers".into());
+        return reject("it has no layers".into());
     }
     if request.hostname.len() > 64 || !request.hostname.bytes().all(plain) {
-        return refuse(format!("{:?} is not a valid hostname of at most 64 bytes", request.hostname));
+        return reject(format!("{:?} is not a valid hostname of at most 64 bytes", request.hostname));
     }
     if request.args.first().is_none_or(String::is_empty) {
-        return refuse("no command was given, and the image has none".into());
+        return reject("no command was given, and the image has none".into());
     }
     let texts = request.args.iter().chain(&request.env).chain([&request.workdir, &request.user]);
     if texts.into_iter().any(|text| text.contains('\0')) {
-        return refuse("its command, environment, user or workdir contains a NUL byte".into());
+        return reject("its command, environment, user or workdir contains a NUL byte".into());
     }
     if let Some(entry) = request.env.iter().find(|entry| entry.find('=').is_none_or(|at| at == 0)) {
-        return refuse(format!("environment entry {entry:?} is not NAME=value"));
+        return reject(format!("environment entry {entry:?} is not NAME=value"));
     }
     if !request.workdir.is_empty() && !is_target(&request.workdir) {
-        return refuse(format!("workdir {:?} is not an absolute path", request.workdir));
+        return reject(format!("workdir {:?} is not an absolute path", request.workdir));
     }
     for mount in &request.mounts {
         let target = mount.target();
         if !is_target(target) || Path::new(target) == Path::new("/") {
-            return refuse(format!("mount target {target:?} is not an absolute path below /"));
+            return reject(format!("mount target {target:?} is not an absolute path below /"));
         }
         if belongs_to_kernel(mount) {
-            return refuse(format!("mount target {target:?} is reserved for the kernel"));
+            return reject(format!("mount target {target:?} is reserved for the kernel"));
         }
         if let Mount::Bind { source, .. } = mount {
             if !source.is_absolute() {
-                return refuse(format!("bind source {:?} is not an absolute path", source.display()));
+                return reject(format!("bind source {:?} is not an absolute path", source.display()));
             }
             if let Err(error) = std::fs::symlink_metadata(source) {
-                return refuse(format!("bind source {}: {error}", source.display()));
+                return reject(format!("bind source {}: {error}", source.display()));
             }
         }
     }
     let files = request.files.iter().map(|file| (&file.target, "secret or config"));
     for (target, what) in files.chain(request.sockets.iter().map(|target| (target, "socket"))) {
         if !is_target(target) || target.ends_with('/') || Path::new(target).starts_with("/proc") {
-            return refuse(format!("{target:?} cannot be the path of a {what}"));
+            return reject(format!("{target:?} cannot be the path of a {what}"));
         }
     }
     if request.log.driver == LogDriver::Journald && !Path::new(JOURNAL_SOCKET).exists() {
-        return refuse(format!(
+        return reject(format!(
             "this node has no journal at {JOURNAL_SOCKET}: choose another log driver, or a node with systemd"
         ));
     }
-    for device in &request.profile.devices {
+    for device in &request.options.devices {
         if !is_target(&device.target) || device.target.ends_with('/') {
-            return refuse(format!("device target {:?} is not an absolute path", device.target));
+            return reject(format!("device target {:?} is not an absolute path", device.target));
         }
         if let Err(error) = device_numbers(Path::new(&device.source)) {
-            return refuse(format!("device {}: {error}", device.source));
+            return reject(format!("device {}: {error}", device.source));
         }
     }
     if let Some(hook) = request.hooks.iter().find(|hook| !Hook::NAMES.contains(&hook.hook_name.as_str())) {
-        return refuse(format!("unknown hook name {:?}", hook.hook_name));
+        return reject(format!("unknown hook name {:?}", hook.hook_name));
     }
-    if let Some(name) = request.profile.sysctls.keys().find(|name| !is_namespaced(name)) {
-        return refuse(format!("sysctl {name:?} is not namespaced"));
+    if let Some(name) = request.options.sysctls.keys().find(|name| !is_namespaced(name)) {
+        return reject(format!("sysctl {name:?} is not namespaced"));
     }
-    for name in request.profile.cap_add.iter().chain(&request.profile.cap_drop) {
+    for name in request.options.cap_add.iter().chain(&request.options.cap_drop) {
         if bundle::capability(name).is_none() {
-            return refuse(format!("unknown capability {name:?}"));
+            return reject(format!("unknown capability {name:?}"));
         }
     }
-    if let Seccomp::Custom(text) = &request.profile.seccomp
+    if let Seccomp::Custom(text) = &request.options.seccomp
         && let Err(why) = seccomp::check_seccomp(text)
     {
-        return refuse(format!("invalid seccomp profile: {why}"));
+        return reject(format!("invalid seccomp profile: {why}"));
     }
     if !(1..=64).contains(&request.stop_signal) {
-        return refuse(format!("invalid stop signal {}", request.stop_signal));
+        return reject(format!("invalid stop signal {}", request.stop_signal));
     }
     Ok(())
 }

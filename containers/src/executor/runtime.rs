@@ -70,8 +70,8 @@ impl Runtime {
     }
 
     /// The reason why this runtime cannot create a container, with the fix; `None` if it can.
-    pub(super) fn refuses(&self, request: &ContainerRequest) -> Option<String> {
-        let what = if request.profile.userns == Userns::Auto {
+    pub(super) fn rejects(&self, request: &ContainerRequest) -> Option<String> {
+        let what = if request.options.userns == Userns::Auto {
             "a user namespace (--userns)"
         } else if request.init {
             "the built-in init (--init)"

@@ -6,7 +6,7 @@ use std::io;
 use std::path::PathBuf;
 
 use super::scratch::{discard, names, tree_bytes};
-use super::{Digest, Error, Image, ImageConfig, IoContext, Reference, Result, Store, refused, retained};
+use super::{Digest, Error, Image, ImageConfig, IoContext, Reference, Result, Store, rejected, retained};
 
 /// The result of a sweep, which removes blobs and layers that belong to no image.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -216,7 +216,7 @@ impl Store {
     fn lease_path(&self, holder: &str) -> Result<PathBuf> {
         let word = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
         if !(1..=128).contains(&holder.len()) || holder.starts_with('.') || !holder.bytes().all(word) {
-            return refused("image lease", format!("invalid holder name `{holder}`"));
+            return rejected("image lease", format!("invalid holder name `{holder}`"));
         }
         Ok(self.inner.directory.join("leases").join(holder))
     }

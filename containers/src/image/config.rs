@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::{Digest, Result, refused};
+use super::{Digest, Result, rejected};
 
 /// An image's defaults for the container process. A service can override all of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -125,7 +125,7 @@ struct Check {
 pub(super) fn parse(digest: &Digest, bytes: &[u8]) -> Result<(ImageConfig, Vec<Digest>)> {
     let document: Document = match serde_json::from_slice(bytes) {
         Ok(document) => document,
-        Err(error) => return refused(format!("image configuration {digest}"), error.to_string()),
+        Err(error) => return rejected(format!("image configuration {digest}"), error.to_string()),
     };
     let Process {
         entrypoint,
@@ -166,7 +166,7 @@ pub(super) fn parse(digest: &Digest, bytes: &[u8]) -> Result<(ImageConfig, Vec<D
         created: document.created,
     };
     if !matches!(&*config.os, "" | "linux") {
-        return refused(
+        return rejected(
             format!("image configuration {digest}"),
             format!("the image is for {}, not Linux", config.os),
         );

@@ -12,7 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
-use super::{IoContext as _, Registries, Result, refused};
+use super::{IoContext as _, Registries, Result, rejected};
 
 /// How long a credential helper may take.
 const HELPER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,7 +44,7 @@ impl Credentials {
         let read = serde_json::from_slice(bytes).ok().and_then(|auth: Auth| auth.credentials());
         match read {
             Some(credentials) => Ok(credentials),
-            None => refused("cluster registry credentials", "expected a username and password, or a token"),
+            None => rejected("cluster registry credentials", "expected a username and password, or a token"),
         }
     }
 
@@ -125,7 +125,7 @@ fn change(file: &Path, change: impl FnOnce(&mut BTreeMap<String, Auth>)) -> Resu
         Ok(bytes) => match serde_json::from_slice::<Config>(&bytes) {
             Ok(config) => config,
             Err(error) => {
-                return refused(file.display().to_string(), format!("the file is corrupt: {error}"));
+                return rejected(file.display().to_string(), format!("the file is corrupt: {error}"));
             }
         },
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Config::default(),

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::{Result, refused};
+use super::{Result, rejected};
 
 /// A registry or mirror, as a user wrote it.
 #[derive(Debug, PartialEq, Eq)]
@@ -23,13 +23,13 @@ impl Endpoint {
         let (tls, standard, host) = match lower.split_once("://") {
             Some(("https", host)) => (Some(true), ":443", host),
             Some(("http", host)) => (Some(false), ":80", host),
-            Some(_) => return refused(format!("`{text}`"), "the scheme must be https or http"),
+            Some(_) => return rejected(format!("`{text}`"), "the scheme must be https or http"),
             None => (None, "", &*lower),
         };
         let host = host.trim_end_matches('/');
         let host = host.strip_suffix(standard).unwrap_or(host);
         if host.is_empty() || host.contains(['/', '?', '#', '@', ' ', '"']) {
-            return refused(
+            return rejected(
                 format!("`{text}`"),
                 "expected HOST, HOST:PORT or https://HOST:PORT, without a path",
             );

@@ -11,7 +11,7 @@ use super::index::{Layer, Record};
 use super::scratch::{AddLock, Ingest, is_disk_error};
 use super::tarball::{Kind, Reader};
 use super::unpack::{Compression, decompress, describe_error};
-use super::{Digest, Error, Image, IoContext, Platform, Reference, Result, Store, config, refused};
+use super::{Digest, Error, Image, IoContext, Platform, Reference, Result, Store, config, rejected};
 
 /// The maximum number of blobs and links in an archive.
 const FILES_MAX: usize = 20_000;
@@ -60,7 +60,7 @@ pub(super) struct Manifest {
 
 impl Manifest {
     pub fn parse(what: &str, bytes: &[u8]) -> Result<Self> {
-        serde_json::from_slice(bytes).or_else(|error| refused(what, format!("invalid manifest: {error}")))
+        serde_json::from_slice(bytes).or_else(|error| rejected(what, format!("invalid manifest: {error}")))
     }
 
     /// The index's entry for a platform.
@@ -74,7 +74,7 @@ impl Manifest {
         match (best, &offers[..]) {
             (Some(best), _) => Ok(best),
             (None, [only]) if only.platform.is_none() => Ok(only),
-            (None, []) => refused(
+            (None, []) => rejected(
                 what,
                 "the manifest lists no images; if it uses Docker's deprecated schema 1, push the image again",
             ),
@@ -82,7 +82,7 @@ impl Manifest {
                 let platform = |entry: &&Descriptor| entry.platform.clone().unwrap_or_default().to_string();
                 let offered: Vec<String> = offers.iter().map(platform).take(20).collect();
                 let why = format!("no matching manifest for {wanted} (available: {})", offered.join(", "));
-                refused(what, why)
+                rejected(what, why)
             }
         }
     }
@@ -156,7 +156,7 @@ impl Store {
             (None, _) => self.oci_images(&contents)?,
         };
         if images.is_empty() {
-            return refused("the archive", "no images found");
+            return rejected("the archive", "no images found");
         }
         let mut loaded = Vec::new();
         for (manifest, references) in images {
@@ -174,21 +174,21 @@ impl Store {
     fn spool(&self, archive: impl Read) -> Result<Contents> {
         const WHAT: &str = "the archive";
         let mut archive = BufReader::with_capacity(1 << 17, archive);
-        let magic = archive.fill_buf().or_else(|error| refused(WHAT, error.to_string()))?;
+        let magic = archive.fill_buf().or_else(|error| rejected(WHAT, error.to_string()))?;
         if magic.is_empty() {
-            return refused(WHAT, "it is empty");
+            return rejected(WHAT, "it is empty");
         }
-        let archive = decompress(archive).or_else(|error| refused(WHAT, describe_error(&error)))?;
+        let archive = decompress(archive).or_else(|error| rejected(WHAT, describe_error(&error)))?;
         let mut reader = Reader::new(archive.take(self.inner.limits.archive_bytes));
         let mut contents = Contents::default();
         let read = |error: io::Error| Error::Refused { what: WHAT.into(), why: describe_error(&error) };
         while let Some(entry) = reader.next().map_err(read)? {
             if contents.files.len() + contents.links.len() >= FILES_MAX {
-                return refused(WHAT, format!("too many files (maximum {FILES_MAX})"));
+                return rejected(WHAT, format!("too many files (maximum {FILES_MAX})"));
             }
             let Some(path) = std::str::from_utf8(&entry.path).ok().and_then(|path| normalize("", path))
             else {
-                return refused(WHAT, format!("entry `{}` points outside the archive", entry.name()));
+                return rejected(WHAT, format!("entry `{}` points outside the archive", entry.name()));
             };
             match entry.kind {
                 Kind::File => {
@@ -244,10 +244,10 @@ impl Store {
         let Some((digest, _)) = contents.find("manifest.json") else { return Ok(Vec::new()) };
         let saved: Vec<Saved> = match serde_json::from_slice(&self.document(digest)?) {
             Ok(saved) => saved,
-            Err(error) => return refused(SAVED, error.to_string()),
+            Err(error) => return rejected(SAVED, error.to_string()),
         };
         if saved.len() > IMAGES_MAX {
-            return refused(SAVED, format!("too many images (maximum {IMAGES_MAX})"));
+            return rejected(SAVED, format!("too many images (maximum {IMAGES_MAX})"));
         }
         Ok(saved)
     }
@@ -304,12 +304,12 @@ impl Store {
     fn oci_images(&self, contents: &Contents) -> Result<Vec<(Digest, Vec<Reference>)>> {
         let Some((digest, _)) = contents.find("index.json") else {
             let why = "it is neither a docker archive (no manifest.json) nor an OCI layout (no index.json)";
-            return refused("the archive", why);
+            return rejected("the archive", why);
         };
         let what = "index.json of the archive";
         let index = Manifest::parse(what, &self.document(digest)?)?;
         if index.manifests.len() > IMAGES_MAX {
-            return refused(what, format!("too many images (maximum {IMAGES_MAX})"));
+            return rejected(what, format!("too many images (maximum {IMAGES_MAX})"));
         }
         let mut images: Vec<(Digest, Vec<Reference>)> = Vec::new();
         let (several, ours) = (index.manifests.len() > 1, Platform::ours());
@@ -357,7 +357,7 @@ impl Store {
     fn follow(&self, entry: &Descriptor) -> Result<Digest> {
         let what = format!("manifest {}", entry.digest);
         if !self.has_blob(&entry.digest) {
-            return refused(what, "not found in the archive");
+            return rejected(what, "not found in the archive");
         }
         let manifest = Manifest::parse(&what, &self.document(&entry.digest)?)?;
         match manifest.config {
@@ -370,7 +370,7 @@ impl Store {
     pub(super) fn complete(&self, manifest: &Digest, _adding: &AddLock) -> Result<Record> {
         let what = format!("manifest {manifest}");
         if !self.has_blob(manifest) {
-            return refused(what, "it is missing");
+            return rejected(what, "it is missing");
         }
         let parsed = Manifest::parse(&what, &self.document(manifest)?)?;
         let (record, layers) = self.describe(&what, &parsed)?;
@@ -384,10 +384,10 @@ impl Store {
         what: &str,
         manifest: &Manifest,
     ) -> Result<(Record, Vec<(Digest, Digest)>)> {
-        let Some(config) = &manifest.config else { return refused(what, "not an image manifest") };
+        let Some(config) = &manifest.config else { return rejected(what, "not an image manifest") };
         for blob in manifest.layers.iter().chain([config]) {
             if !self.has_blob(&blob.digest) {
-                return refused(what, format!("blob {} is missing", blob.digest));
+                return rejected(what, format!("blob {} is missing", blob.digest));
             }
         }
         let (details, diff_ids) = config::parse(&config.digest, &self.document(&config.digest)?)?;
@@ -397,7 +397,7 @@ impl Store {
                 manifest.layers.len(),
                 diff_ids.len()
             );
-            return refused(what, why);
+            return rejected(what, why);
         }
         let layers: Vec<(Digest, Digest)> =
             manifest.layers.iter().map(|layer| layer.digest.clone()).zip(diff_ids).collect();
@@ -458,7 +458,7 @@ fn copy(from: &mut impl Read, blob: &mut Ingest, path: &str) -> Result<()> {
     match io::copy(from, blob) {
         Ok(_) => Ok(()),
         Err(error) if is_disk_error(&error) => Err(error).io_context(|| format!("store `{path}`")),
-        Err(error) => refused(format!("`{path}` in the archive"), describe_error(&error)),
+        Err(error) => rejected(format!("`{path}` in the archive"), describe_error(&error)),
     }
 }
 

@@ -101,6 +101,6 @@ impl<T, E: Into<io::Error>> IoContext<T> for std::result::Result<T, E> {
     }
 }
 
-fn refused<T>(what: impl Into<String>, why: impl Into<String>) -> Result<T> {
+fn rejected<T>(what: impl Into<String>, why: impl Into<String>) -> Result<T> {
     Err(Error::Refused { what: what.into(), why: why.into() })
 }

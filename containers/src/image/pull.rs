@@ -24,7 +24,7 @@ use super::registry::{Remote, RequestError};
 use super::scratch::{AddLock, Ingest, is_disk_error};
 use super::store::DOCUMENT_MAX;
 use super::{
-    Digest, Error, Image, IoContext, Platform, Reference, Registries, Result, Store, credentials, refused,
+    Digest, Error, Image, IoContext, Platform, Reference, Registries, Result, Store, credentials, rejected,
 };
 
 /// The number of concurrent blob downloads, which matches Docker's default.
@@ -198,10 +198,10 @@ impl Store {
             (_, manifest) = source.manifest(Some(&digest)).await?;
         }
         let Some(config) = manifest.config.clone() else {
-            return refused(format!("manifest {digest}"), "not an image manifest");
+            return rejected(format!("manifest {digest}"), "not an image manifest");
         };
         if manifest.layers.len() > LAYERS_MAX {
-            return refused(format!("manifest {digest}"), format!("too many layers (maximum {LAYERS_MAX})"));
+            return rejected(format!("manifest {digest}"), format!("too many layers (maximum {LAYERS_MAX})"));
         }
         report(Progress::Resolved {
             digest: top.clone(),
@@ -223,7 +223,7 @@ impl Store {
                 manifest.layers.len(),
                 diff_ids.len()
             );
-            return refused(format!("manifest {digest}"), why);
+            return rejected(format!("manifest {digest}"), why);
         }
 
         let fetch = |(layer, diff_id): (Descriptor, Digest)| async move {
@@ -483,7 +483,7 @@ impl<'a> Source<'a> {
         };
         let got = Digest::of(&bytes);
         if let Some(expected) = digest.or(self.reference.digest()).filter(|expected| **expected != got) {
-            return refused(
+            return rejected(
                 format!("manifest {expected}"),
                 format!("digest mismatch: the registry sent {got}"),
             );
@@ -559,7 +559,7 @@ impl<'a> Source<'a> {
         }
         let what = || format!("blob {}", blob.digest);
         if blob.size > max {
-            return refused(what(), format!("too large: {} bytes (maximum {max})", blob.size));
+            return rejected(what(), format!("too large: {} bytes (maximum {max})", blob.size));
         }
         let mut pause = INITIAL_BACKOFF;
         loop {
@@ -609,7 +609,7 @@ impl<'a> Source<'a> {
             }
         }
         if ingest.size() != blob.size {
-            return refused(
+            return rejected(
                 what(),
                 format!("size mismatch: got {} bytes, expected {}", ingest.size(), blob.size),
             );
@@ -654,7 +654,7 @@ impl<'a> Source<'a> {
                     return Err(error).io_context(|| format!("store blob {}", blob.digest));
                 }
                 Err(_) => {
-                    return refused(
+                    return rejected(
                         format!("blob {}", blob.digest),
                         format!("larger than its declared size of {} bytes", blob.size),
                     );

@@ -10,7 +10,7 @@ use super::load::{Descriptor, Manifest};
 use super::pull::{DOWNLOADS, Workers, error_message};
 use super::registry::{Remote, RequestError};
 use super::{
-    Digest, Error, Image, Progress, Reference, Registries, Result, Store, credentials, is_builtin, refused,
+    Digest, Error, Image, Progress, Reference, Registries, Result, Store, credentials, is_builtin, rejected,
 };
 
 /// The result of a push.
@@ -56,13 +56,13 @@ impl Store {
         report: Arc<dyn Fn(Progress) + Send + Sync>,
     ) -> Result<Pushed> {
         let Some(tag) = reference.tag() else {
-            return refused(
+            return rejected(
                 format!("image `{}`", reference.familiar()),
                 "cannot push by digest; specify a tag",
             );
         };
         if is_builtin(reference) {
-            return refused(
+            return rejected(
                 format!("image `{}`", reference.familiar()),
                 "the image is built into rswarm and available on every node",
             );
@@ -112,7 +112,7 @@ impl Push<'_> {
     async fn push_all(&self, image: &Image, tag: &str, bytes: &[u8]) -> Result<()> {
         let what = format!("manifest {}", image.digest);
         let manifest = Manifest::parse(&what, bytes)?;
-        let Some(config) = &manifest.config else { return refused(what, "not an image manifest") };
+        let Some(config) = &manifest.config else { return rejected(what, "not an image manifest") };
         (self.report)(Progress::Resolved {
             digest: image.digest.clone(),
             layers: manifest.layers.iter().map(|layer| (layer.digest.clone(), layer.size)).collect(),

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::digest::Hasher;
 use super::load::Manifest;
-use super::{Digest, Error, Image, IoContext, Reference, Result, Store, refused};
+use super::{Digest, Error, Image, IoContext, Reference, Result, Store, rejected};
 
 /// One layer of an image.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,7 +65,7 @@ impl Store {
         for name in names {
             let image = self.resolve(name)?;
             if image.references.iter().any(super::is_builtin) {
-                return refused(
+                return rejected(
                     format!("image `{name}`"),
                     "the image is built into rswarm and available on every node",
                 );
@@ -80,7 +80,7 @@ impl Store {
             let bytes = self.document(digest)?;
             let manifest = Manifest::parse(&format!("manifest {digest}"), &bytes)?;
             let Some(config) = &manifest.config else {
-                return refused(format!("manifest {digest}"), "not an image manifest");
+                return rejected(format!("manifest {digest}"), "not an image manifest");
             };
             for layer in &manifest.layers {
                 archive.blob(self, &layer.digest)?;
@@ -159,7 +159,7 @@ impl<W: Write> Archive<W> {
         match data.hasher.finish() == *digest {
             true => Ok(()),
             false => {
-                refused(format!("blob {digest}"), "the data is corrupt: remove the image and pull it again")
+                rejected(format!("blob {digest}"), "the data is corrupt: remove the image and pull it again")
             }
         }
     }

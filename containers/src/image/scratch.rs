@@ -10,7 +10,7 @@ use rustix::io::Errno;
 
 use super::digest::Hasher;
 use super::incoming::ProgressPublisher;
-use super::{Digest, IoContext, Result, Store, refused};
+use super::{Digest, IoContext, Result, Store, rejected};
 
 /// The maximum number of files in a tree that are synced individually.
 const SYNCED_ONE_BY_ONE_MAX: usize = 64;
@@ -100,7 +100,7 @@ impl Ingest {
     pub fn commit(self, expected: Option<&Digest>) -> Result<Digest> {
         let digest = self.hasher.clone().finish();
         if let Some(expected) = expected.filter(|expected| **expected != digest) {
-            return refused(format!("blob {expected}"), format!("digest mismatch: got {digest}"));
+            return rejected(format!("blob {expected}"), format!("digest mismatch: got {digest}"));
         }
         let path = self.store.blob_path(&digest);
         if !path.is_file() {

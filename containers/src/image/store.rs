@@ -15,7 +15,7 @@ use super::peers::{BlobPeers, PeerFetcher};
 use super::retained::Services;
 use super::scratch::{AddLock, Ingest, Lock, Scratch, is_disk_error, sync_directory, sync_tree, unique};
 use super::unpack::{self, XattrNamespace};
-use super::{Digest, Error, ImageConfig, IoContext, Reference, Result, builtin, config, refused};
+use super::{Digest, Error, ImageConfig, IoContext, Reference, Result, builtin, config, rejected};
 
 /// The largest configuration, manifest or index, in bytes.
 pub(super) const DOCUMENT_MAX: u64 = 4 << 20;
@@ -272,7 +272,7 @@ impl Store {
             }
             let directory = self.layer_path(diff_id);
             if !directory.is_dir() {
-                return refused(
+                return rejected(
                     format!("layer {diff_id}"),
                     "missing from the image store: remove the image and pull it again",
                 );
@@ -326,14 +326,14 @@ impl Store {
         };
         match serde_json::from_slice::<Index>(&bytes) {
             Ok(index) if index.format == FORMAT => Ok(index),
-            Ok(index) => refused(
+            Ok(index) => rejected(
                 path.display().to_string(),
                 format!(
                     "unsupported index format {} (this version of rswarm supports {FORMAT})",
                     index.format
                 ),
             ),
-            Err(error) => refused(
+            Err(error) => rejected(
                 path.display().to_string(),
                 format!(
                     "the index is corrupt ({error}): remove the image directory, and images will be pulled again"
@@ -398,7 +398,7 @@ impl Store {
         match Digest::of(&bytes) == *digest {
             true => Ok(bytes),
             false => {
-                refused(format!("blob {digest}"), "the data is corrupt: remove the image and pull it again")
+                rejected(format!("blob {digest}"), "the data is corrupt: remove the image and pull it again")
             }
         }
     }
@@ -446,14 +446,14 @@ impl Store {
             let got = unpack::layer(&mut from, root, self.inner.xattr_namespace, &limits);
             match got.and_then(|got| end(&mut from).map(|()| got)) {
                 Ok(got) if got == *diff_id => Ok(got),
-                Ok(got) => refused(
+                Ok(got) => rejected(
                     format!("layer {blob}"),
                     format!("diff ID mismatch: got {got}, expected {diff_id}"),
                 ),
                 Err(error) if is_disk_error(&error) => {
                     Err(error).io_context(|| format!("unpack layer {blob}"))
                 }
-                Err(error) => refused(format!("layer {blob}"), unpack::describe_error(&error)),
+                Err(error) => rejected(format!("layer {blob}"), unpack::describe_error(&error)),
             }
         });
         filled.map(drop)

@@ -97,8 +97,8 @@ fn a_container_dies_with_its_shim_and_is_known_to_be_lost(bench: &mut Bench) {
         }
         let exit = bench.wait(bench.executor.wait(&id)).unwrap();
         assert_eq!(exit.code, 255);
-        let words = rswarm_containers::executor::ending(&exit);
-        assert!(words.starts_with("the container's shim is gone, so"), "{words}");
+        let message = rswarm_containers::executor::ending(&exit);
+        assert!(message.starts_with("the container's shim is gone, so"), "{message}");
         until("the program is dead", dead);
         // The result is the same after another restart.
         bench.reopen();

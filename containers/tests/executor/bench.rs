@@ -79,13 +79,13 @@ impl Bench {
         ContainerRequest::new(format!("c{}", self.made), vec![self.image()], inside_words(words))
     }
 
-    /// Asserts that a request with this change is rejected with a message that contains `words`.
-    pub fn refuses(&mut self, change: &dyn Fn(&mut ContainerRequest), words: &str) {
+    /// Asserts that a request with this change is rejected with a message that contains `message`.
+    pub fn refuses(&mut self, change: &dyn Fn(&mut ContainerRequest), message: &str) {
         let mut request = self.request(&["exit", "0"]);
         change(&mut request);
         match self.wait(self.executor.create(request)) {
-            Err(Error::Invalid { reason, .. }) => assert!(reason.contains(words), "{reason}"),
-            other => panic!("{words}: {other:?}"),
+            Err(Error::Invalid { reason, .. }) => assert!(reason.contains(message), "{reason}"),
+            other => panic!("{message}: {other:?}"),
         }
     }
 
@@ -135,15 +135,15 @@ impl Bench {
     }
 
     /// Waits for a line of the container's output.
-    pub fn until_said(&self, id: &str, words: &str) {
+    pub fn until_said(&self, id: &str, message: &str) {
         let mut logs = self.executor.logs(id, LogQuery { follow: true, ..LogQuery::default() }).unwrap();
         self.wait(async {
             while let Some(entry) = logs.next().await {
-                if entry.text == words.as_bytes() {
+                if entry.text == message.as_bytes() {
                     return;
                 }
             }
-            panic!("it ended without having said {words:?}");
+            panic!("it ended without having said {message:?}");
         });
     }
 

@@ -141,7 +141,7 @@ fn a_probe_that_hangs_is_killed_with_its_children(bench: &mut Bench) {
 fn a_port_is_probed_inside_the_containers_network(bench: &mut Bench) {
     let before = fs::read_link("/proc/thread-self/ns/net").unwrap();
     let mut request = bench.request(&["serve"]);
-    request.profile.cap_add = vec!["NET_ADMIN".into()];
+    request.options.cap_add = vec!["NET_ADMIN".into()];
     let id = bench.start(request).unwrap();
     bench.until_said(&id, "serving");
     let probe = |probe: Probe| bench.wait(bench.executor.probe(&id, &probe, TIMEOUT));
@@ -170,13 +170,13 @@ fn a_program_beside_has_a_terminal_of_the_containers_own(bench: &mut Bench) {
         let exec = Exec { args: inside_words(&["terminal"]), tty: Some(size), user, ..Exec::default() };
         let mut execution = bench.wait(bench.executor.begin(&id, exec, Vec::new())).unwrap();
         let mut terminal = File::from(execution.take_terminal().unwrap());
-        let mut said = String::new();
-        let mut until_said = |words: &str, terminal: &mut File| {
+        let mut output = String::new();
+        let mut until_said = |message: &str, terminal: &mut File| {
             let mut buffer = [0; 4096];
-            while !said.contains(words) {
+            while !output.contains(message) {
                 match terminal.read(&mut buffer) {
-                    Ok(count @ 1..) => said.push_str(&String::from_utf8_lossy(&buffer[..count])),
-                    ended => panic!("{words:?} is missing from {said:?}, and it is over: {ended:?}"),
+                    Ok(count @ 1..) => output.push_str(&String::from_utf8_lossy(&buffer[..count])),
+                    ended => panic!("{message:?} is missing from {output:?}, and it is over: {ended:?}"),
                 }
             }
         };
@@ -198,9 +198,9 @@ fn a_program_beside_is_signalled_and_listed(bench: &mut Bench) {
     let exec = Exec { args: inside_words(&["obey"]), ..Exec::default() };
     let begun = bench.executor.begin(&id, exec, vec![null, OwnedFd::from(writer)]);
     let mut execution = bench.wait(begun).unwrap();
-    let mut said = [0; 6];
-    reader.read_exact(&mut said).unwrap();
-    assert_eq!(&said, b"ready\n");
+    let mut output = [0; 6];
+    reader.read_exact(&mut output).unwrap();
+    assert_eq!(&output, b"ready\n");
     let listed = bench.wait(bench.executor.processes(&id)).unwrap();
     let commands: Vec<(i32, &str)> =
         listed.iter().map(|process| (process.pid, process.command.as_str())).collect();
@@ -253,8 +253,8 @@ fn a_paused_container_stands_still_and_can_be_stopped(bench: &mut Bench) {
     std::thread::sleep(Duration::from_millis(100));
     assert_eq!(used(), before);
     let exec = Exec { args: inside_words(&["exit", "0"]), ..Exec::default() };
-    let refused = bench.wait(bench.executor.begin(&burning, exec, Vec::new())).err().unwrap();
-    assert!(refused.to_string().contains("is paused"), "{refused}");
+    let rejected = bench.wait(bench.executor.begin(&burning, exec, Vec::new())).err().unwrap();
+    assert!(rejected.to_string().contains("is paused"), "{rejected}");
     pause(&burning).unwrap();
     bench.wait(bench.executor.unpause(&burning)).unwrap();
     until("it goes on", || used() > before);

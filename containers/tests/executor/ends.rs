@@ -187,11 +187,11 @@ fn every_kind_of_end_is_recorded_and_explained(bench: &mut Bench) {
             rswarm_shim::protocol::LEASE_OVER,
         ),
     ];
-    for (what, words, change, act, code, signal, told) in table {
+    for (what, message, change, act, code, signal, output) in table {
         if !limited && (what.starts_with("oom") || *what == "cgroup") {
             continue;
         }
-        let mut request = bench.request(words);
+        let mut request = bench.request(message);
         request.id = (*what).into();
         change(&mut request);
         let started = bench.start(request);
@@ -201,7 +201,7 @@ fn every_kind_of_end_is_recorded_and_explained(bench: &mut Bench) {
         }
         let exit = bench.wait(bench.executor.wait(what)).unwrap();
         assert_eq!((exit.code, exit.signal), (*code, *signal), "{what}: {exit:?}");
-        assert_eq!(rswarm_containers::executor::ending(&exit), *told, "{what}");
+        assert_eq!(rswarm_containers::executor::ending(&exit), *output, "{what}");
         // A restarted daemon reports the same exit.
         bench.reopen();
         assert_eq!(bench.wait(bench.executor.wait(what)).unwrap(), exit, "{what}");

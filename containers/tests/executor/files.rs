@@ -150,22 +150,22 @@ fn programs_that_watch_the_machine_are_given_its_files(bench: &mut Bench) {
 
 fn later_mounts_spread_as_far_as_asked(bench: &mut Bench) {
     use nix::mount::{MntFlags, MsFlags, mount, umount2};
-    let (place, none) = (bench.directory.path().join("shared"), None::<&str>);
-    fs::create_dir(&place).unwrap();
-    mount(Some("tmpfs"), &place, Some("tmpfs"), MsFlags::empty(), none).unwrap();
-    mount(none, &place, none, MsFlags::MS_SHARED, none).unwrap();
-    fs::create_dir(place.join("later")).unwrap();
+    let (fixture, none) = (bench.directory.path().join("shared"), None::<&str>);
+    fs::create_dir(&fixture).unwrap();
+    mount(Some("tmpfs"), &fixture, Some("tmpfs"), MsFlags::empty(), none).unwrap();
+    mount(none, &fixture, none, MsFlags::MS_SHARED, none).unwrap();
+    fs::create_dir(fixture.join("later")).unwrap();
     let held = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         let modes = [Propagation::Slave, Propagation::Shared, Propagation::Private];
         let ids = modes.map(|mode| {
             let mut request = bench.request(&["hang"]);
             let target = "/mnt".to_owned();
             request.mounts =
-                vec![Mount::Bind { source: place.clone(), target: target.clone(), readonly: false }];
+                vec![Mount::Bind { source: fixture.clone(), target: target.clone(), readonly: false }];
             request.propagation = [(target, mode)].into();
             bench.start(request).unwrap()
         });
-        let later = place.join("later");
+        let later = fixture.join("later");
         mount(Some("tmpfs"), &later, Some("tmpfs"), MsFlags::empty(), none).unwrap();
         fs::write(later.join("file"), "").unwrap();
         let seen = ids
@@ -175,7 +175,7 @@ fn later_mounts_spread_as_far_as_asked(bench: &mut Bench) {
         assert_eq!(seen, [true, true, false]);
         ids.iter().for_each(|id| bench.wait(bench.executor.remove(id)).unwrap());
     }));
-    umount2(&place, MntFlags::MNT_DETACH).unwrap();
+    umount2(&fixture, MntFlags::MNT_DETACH).unwrap();
     held.unwrap();
 }
 

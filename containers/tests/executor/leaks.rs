@@ -83,9 +83,9 @@ fn daemons_killed_at_random_leave_nothing_behind(bench: &mut Bench) {
         let turns = 1 + random.below(12);
         for _ in 0..turns {
             let Some(line) = lines.next() else {
-                let mut words = String::new();
-                daemon.stderr.take().unwrap().read_to_string(&mut words).unwrap();
-                panic!("seed {seed}, after {starts} starts: a daemon ended by itself: {words}");
+                let mut message = String::new();
+                daemon.stderr.take().unwrap().read_to_string(&mut message).unwrap();
+                panic!("seed {seed}, after {starts} starts: a daemon ended by itself: {message}");
             };
             assert_eq!(line.unwrap(), "started");
             starts += 1;

@@ -132,7 +132,7 @@ fn a_unified_hierarchy_serves_as_well(bench: &mut Bench) {
 
 pub fn a_device_that_was_made_cannot_be_opened(bench: &mut Bench) {
     let mut request = bench.request(&["device"]);
-    request.profile.cap_add = vec!["MKNOD".into()];
+    request.options.cap_add = vec!["MKNOD".into()];
     assert_eq!(bench.run(request).1, "open 1:3: ok\nopen 1:11: EPERM\n");
 }
 
@@ -165,8 +165,8 @@ fn limits_are_changed_while_it_runs(bench: &mut Bench) {
     update(Limits { memory_bytes: Some(64 << 20), swap_bytes: 32 << 20, ..Limits::default() }).unwrap();
     assert_eq!(limit(), Some(64 << 20));
     // A limit below the current memory usage would kill the process, so it is rejected and nothing changes.
-    let refused = update(Limits { memory_bytes: Some(16 << 20), ..Limits::default() }).unwrap_err();
-    assert!(refused.to_string().contains("memory usage exceeds 16 MiB"), "{refused}");
+    let rejected = update(Limits { memory_bytes: Some(16 << 20), ..Limits::default() }).unwrap_err();
+    assert!(rejected.to_string().contains("memory usage exceeds 16 MiB"), "{rejected}");
     assert_eq!(limit(), Some(64 << 20));
     assert_eq!(bench.pid(&id), pid, "it goes on");
 }
@@ -176,13 +176,13 @@ fn huge_pages_are_limited_or_the_limit_is_refused(bench: &mut Bench) {
     let of = |bytes| Limits { huge_pages: [(PAGE, bytes)].into(), ..Limits::default() };
     let mut request = bench.request(&["huge-and-wait", "3"]);
     request.limits = Limits { huge_pages: [(3 << 20, 0)].into(), ..Limits::default() };
-    let refused = bench.start(request.clone()).unwrap_err().to_string();
-    assert!(refused.contains("huge pages of 3MB") && refused.contains("this node"), "{refused}");
+    let rejected = bench.start(request.clone()).unwrap_err().to_string();
+    assert!(rejected.contains("huge pages of 3MB") && rejected.contains("this node"), "{rejected}");
     request.limits = of(2 * PAGE);
     let layout = Layout::detect(&bench.config.cgroup_mount);
     if let Some(why) = layout.and_then(|layout| layout.lacks_huge_pages(PAGE)) {
-        let refused = bench.start(request).unwrap_err().to_string();
-        assert!(refused.contains(&why), "{refused}");
+        let rejected = bench.start(request).unwrap_err().to_string();
+        assert!(rejected.contains(&why), "{rejected}");
         return eprintln!("skipped: {why}");
     }
     let pages = Pages::make(8);
@@ -200,10 +200,10 @@ fn huge_pages_are_limited_or_the_limit_is_refused(bench: &mut Bench) {
     update(of(3 * PAGE)).unwrap();
     assert_eq!(limit(), Some((3 * PAGE).to_string()));
     if pages.there >= 3 {
-        let said = bench.output(&id);
-        assert!(said.contains("2 pages"), "{said}");
-        let refused = update(of(PAGE)).unwrap_err().to_string();
-        assert!(refused.contains("uses more than 2 MiB in huge pages of 2MB"), "{refused}");
+        let output = bench.output(&id);
+        assert!(output.contains("2 pages"), "{output}");
+        let rejected = update(of(PAGE)).unwrap_err().to_string();
+        assert!(rejected.contains("uses more than 2 MiB in huge pages of 2MB"), "{rejected}");
         assert_eq!(limit(), Some((3 * PAGE).to_string()), "nothing has changed");
     } else {
         eprintln!("skipped in part: this machine has no memory for huge pages");
@@ -231,17 +231,17 @@ fn written_bytes_are_limited_or_the_limit_is_refused(bench: &mut Bench) {
     let mut request = bench.request(&["fill", "/data/file", "8"]);
     request.layer_bytes = Some(MOST);
     let Some(disk) = disk_with_quotas() else {
-        let refused = bench.start(request).unwrap_err().to_string();
-        assert!(refused.contains("mounted with prjquota"), "{refused}");
+        let rejected = bench.start(request).unwrap_err().to_string();
+        assert!(rejected.contains("mounted with prjquota"), "{rejected}");
         return eprintln!("{NO_QUOTAS}");
     };
     let directory = tempfile::tempdir_in(disk).unwrap();
     let usual = std::mem::replace(&mut bench.config.root_dir, directory.path().join("root"));
     bench.reopen();
     for _ in 0..2 {
-        let (code, said) = bench.run(request.clone());
+        let (code, output) = bench.run(request.clone());
         assert_eq!(code, 0);
-        let written: u64 = said.trim().parse().unwrap();
+        let written: u64 = output.trim().parse().unwrap();
         assert!((MOST / 2..=MOST).contains(&written), "{written} bytes were written");
         bench.wait(bench.executor.remove(&request.id)).unwrap();
         bench.wait(bench.executor.settled());

@@ -97,8 +97,8 @@ fn a_full_disk_of_logs_does_not_block_containers(bench: &mut Bench) {
     let executor = bench.wait(Executor::open(config.clone())).unwrap();
     let held = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         // One container writes far too much, and the others little.
-        let requests = [["count", "300000"], ["count", "3"], ["exit", "4"]].map(|words| {
-            let mut request = bench.request(&words);
+        let requests = [["count", "300000"], ["count", "3"], ["exit", "4"]].map(|message| {
+            let mut request = bench.request(&message);
             request.log.file_bytes_max = 100 << 20;
             request
         });

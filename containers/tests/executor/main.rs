@@ -101,8 +101,8 @@ fn all_this_holds_on_another_kernel_with_a_unified_hierarchy(_: &mut Bench) {
         Err(why) => return eprintln!("skipped: {why:#}"),
     };
     println!("a machine with Linux {}:", kernel.release);
-    let place = tempfile::tempdir().unwrap();
-    let disk = place.path().join("disk");
+    let fixture = tempfile::tempdir().unwrap();
+    let disk = fixture.path().join("disk");
     let keeps_quotas = rswarm_chaos::vm::disk::format(&disk, 64 << 20, true).unwrap();
     let machine = rswarm_chaos::vm::Machine {
         kernel,

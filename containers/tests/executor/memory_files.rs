@@ -56,8 +56,8 @@ fn a_secret_has_its_owner_and_mode_and_is_nowhere_on_the_disk(bench: &mut Bench)
     assert_eq!(fs::read_to_string(&path).unwrap(), "hunter2-hunter2");
     let found = fs::metadata(&path).unwrap();
     assert_eq!((found.uid(), found.gid(), found.mode() & 0o7777), (33, 34, 0o440));
-    let refused = File::options().write(true).open(&path).unwrap_err();
-    assert_eq!(refused.kind(), std::io::ErrorKind::ReadOnlyFilesystem);
+    let rejected = File::options().write(true).open(&path).unwrap_err();
+    assert_eq!(rejected.kind(), std::io::ErrorKind::ReadOnlyFilesystem);
     let mut holding = Vec::new();
     holders(bench.config.root_dir.clone(), b"hunter2-hunter2", &mut holding);
     assert!(holding.is_empty(), "{holding:?}");
@@ -115,7 +115,7 @@ fn a_secret_belongs_to_the_containers_own_users(bench: &mut Bench) {
         return;
     }
     let mut request = bench.request(&["hang"]);
-    request.profile.userns = Userns::Auto;
+    request.options.userns = Userns::Auto;
     request.files = vec![file("own")];
     let id = bench.start(request).unwrap();
     let root = fs::metadata(inside(bench, &id, "/bin")).unwrap().uid();
@@ -124,7 +124,7 @@ fn a_secret_belongs_to_the_containers_own_users(bench: &mut Bench) {
     assert_eq!((found.uid() - root, found.gid() - root), (33, 34));
     let alien = MemoryFile { uid: 70_000, ..file("x") };
     let mut request = bench.request(&["hang"]);
-    request.profile.userns = Userns::Auto;
+    request.options.userns = Userns::Auto;
     request.files = vec![alien];
     let error = bench.wait(bench.executor.create(request)).unwrap_err().to_string();
     assert!(error.contains(TARGET) && error.contains("70000"), "{error}");

@@ -86,7 +86,7 @@ fn dangerous_system_calls_are_refused(bench: &mut Bench) {
 
 fn a_capability_opens_its_system_calls(bench: &mut Bench) {
     let mut request = bench.request(&["grasp"]);
-    request.profile.cap_add = vec!["SYS_ADMIN".into()];
+    request.options.cap_add = vec!["SYS_ADMIN".into()];
     let output = bench.succeeds(request);
     assert!(output.starts_with("mount ok\nhostname ok\n"), "{output}");
     let request = bench.request(&["grasp"]);
@@ -100,7 +100,7 @@ fn a_users_policy_replaces_the_default_one(bench: &mut Bench) {
     };
     let mut compared = |chosen| {
         let mut request = bench.request(&["compare"]);
-        request.profile.seccomp = chosen;
+        request.options.seccomp = chosen;
         bench.run(request)
     };
     // Some kernels do not have this call.
@@ -109,7 +109,7 @@ fn a_users_policy_replaces_the_default_one(bench: &mut Bench) {
     assert_eq!(compared(policy("SCMP_ACT_ALLOW")), unfiltered);
     assert_eq!(compared(policy("SCMP_ACT_ERRNO")), (0, "kcmp ENOSYS\n".to_owned()));
     let unknown = "SCMP_ACT_MAYBE";
-    bench.refuses(&|request| request.profile.seccomp = policy(unknown), "unknown action `SCMP_ACT_MAYBE`");
+    bench.refuses(&|request| request.options.seccomp = policy(unknown), "unknown action `SCMP_ACT_MAYBE`");
 }
 
 /// Writes an i386 binary that prints `32` and exits with code 7.
@@ -160,7 +160,7 @@ fn a_program_whose_file_asks_for_a_capability_runs(bench: &mut Bench) {
 }
 
 fn the_user_is_looked_up_in_the_image(bench: &mut Bench) {
-    for (user, words) in [
+    for (user, message) in [
         ("", "0:0 [] home=/root"),
         ("web", "33:34 [40] home=/srv"),
         ("33", "33:34 [40] home=/srv"),
@@ -172,7 +172,7 @@ fn the_user_is_looked_up_in_the_image(bench: &mut Bench) {
         request.user = user.into();
         request.workdir = "/srv/made/for/it".into();
         let output = bench.succeeds(request);
-        assert!(output.contains(&format!("{words} in /srv/made/for/it")), "{user}: {output}");
+        assert!(output.contains(&format!("{message} in /srv/made/for/it")), "{user}: {output}");
         if !user.is_empty() {
             assert!(output.contains("CapEff: 0000000000000000"), "{user}: {output}");
         }
@@ -204,8 +204,8 @@ fn a_network_namespace_is_joined(bench: &mut Bench) {
 fn a_container_on_its_nodes_network_sees_the_nodes_interfaces_and_names(bench: &mut Bench) {
     let mut on_host = |words: &[&str]| {
         let mut request = bench.request(words);
-        request.profile.host_network = true;
-        request.profile.hosts = vec![("db".into(), "10.0.0.9".parse().unwrap())];
+        request.options.host_network = true;
+        request.options.hosts = vec![("db".into(), "10.0.0.9".parse().unwrap())];
         bench.succeeds(request)
     };
     let ours = fs::read_link("/proc/self/ns/net").unwrap();
@@ -226,7 +226,7 @@ fn a_container_on_its_nodes_network_sees_the_nodes_interfaces_and_names(bench: &
         assert!(output.lines().any(|found| found == line), "{line:?} is missing from\n{output}");
     }
     let mut request = bench.request(&["hang"]);
-    request.profile.host_network = true;
+    request.options.host_network = true;
     let id = bench.start(request).unwrap();
     let traffic = bench.wait(bench.executor.traffic(&id)).unwrap();
     assert_eq!(traffic, Traffic::default(), "the node's traffic is not the container's");
@@ -236,10 +236,10 @@ fn names_are_generated(bench: &mut Bench) {
     let mut request = bench.request(&["names"]);
     request.hostname = "web-1".into();
     request.addresses = vec!["10.0.0.7".parse().unwrap()];
-    request.profile.hosts = vec![("db".into(), "10.0.0.9".parse().unwrap())];
-    request.profile.dns.servers = vec!["10.0.0.1".parse().unwrap()];
-    request.profile.dns.search = vec!["example.org".into()];
-    request.profile.dns.options = vec!["ndots:0".into()];
+    request.options.hosts = vec![("db".into(), "10.0.0.9".parse().unwrap())];
+    request.options.dns.servers = vec!["10.0.0.1".parse().unwrap()];
+    request.options.dns.search = vec!["example.org".into()];
+    request.options.dns.options = vec!["ndots:0".into()];
     request.env = vec!["COLOUR=blue".into()];
     let output = bench.succeeds(request);
     for line in [
@@ -262,7 +262,7 @@ fn a_domain_completes_the_host_name(bench: &mut Bench) {
     let mut request = bench.request(&["names"]);
     request.hostname = "web-1".into();
     request.addresses = vec!["10.0.0.7".parse().unwrap()];
-    request.profile.domainname = "example.org".into();
+    request.options.domainname = "example.org".into();
     let output = bench.succeeds(request);
     for line in ["kernel web-1", "domain example.org", "10.0.0.7\tweb-1.example.org web-1"] {
         assert!(output.lines().any(|found| found == line), "{line:?} is missing from\n{output}");
@@ -271,10 +271,10 @@ fn a_domain_completes_the_host_name(bench: &mut Bench) {
 
 fn privileges_are_given_only_when_asked_for(bench: &mut Bench) {
     let mut request = bench.request(&["profile"]);
-    request.profile.cap_drop = vec!["ALL".into()];
-    request.profile.cap_add = vec!["CAP_NET_BIND_SERVICE".into()];
-    request.profile.seccomp = Seccomp::Unconfined;
-    request.profile.new_privileges = true;
+    request.options.cap_drop = vec!["ALL".into()];
+    request.options.cap_add = vec!["CAP_NET_BIND_SERVICE".into()];
+    request.options.seccomp = Seccomp::Unconfined;
+    request.options.new_privileges = true;
     let (_, output) = bench.run(request);
     for line in ["CapBnd: 0000000000000400", "CapEff: 0000000000000400", "NoNewPrivs: 0", "Seccomp: 0"] {
         assert!(output.lines().any(|found| found == line), "{line:?} is missing from\n{output}");
@@ -284,16 +284,16 @@ fn privileges_are_given_only_when_asked_for(bench: &mut Bench) {
 fn options_of_a_container_hold_inside(bench: &mut Bench) {
     let mut request = bench.request(&["options"]);
     request.user = "web".into();
-    request.profile.groups = vec!["www".into(), "55".into()];
+    request.options.groups = vec!["www".into(), "55".into()];
     let ulimit = |name: &str, soft, hard| (name.to_owned(), Ulimit { soft, hard });
-    request.profile.ulimits =
+    request.options.ulimits =
         [ulimit("nofile", 100, 200), ulimit("core", 0, 0), ulimit("nproc", 50, 60)].into();
     let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-    request.profile.sysctls = [pair("net.ipv4.ip_default_ttl", "42"), pair("kernel.shmmni", "77")].into();
-    request.profile.shm_bytes = Some(1 << 20);
-    request.profile.oom_score_adj = 321;
-    request.profile.cap_add = vec!["NET_ADMIN".into()];
-    request.profile.cap_drop = vec!["CHOWN".into(), "MKNOD".into()];
+    request.options.sysctls = [pair("net.ipv4.ip_default_ttl", "42"), pair("kernel.shmmni", "77")].into();
+    request.options.shm_bytes = Some(1 << 20);
+    request.options.oom_score_adj = 321;
+    request.options.cap_add = vec!["NET_ADMIN".into()];
+    request.options.cap_drop = vec!["CHOWN".into(), "MKNOD".into()];
     let (code, output) = bench.run(request);
     assert_eq!(code, 0, "{output}");
     for line in [
@@ -310,7 +310,7 @@ fn options_of_a_container_hold_inside(bench: &mut Bench) {
         assert!(output.lines().any(|found| found == line), "{line:?} is missing from\n{output}");
     }
     let mut request = bench.request(&["exit", "0"]);
-    request.profile.groups = vec!["ghosts".into()];
+    request.options.groups = vec!["ghosts".into()];
     match bench.start(request) {
         Err(Error::Start { code: 125, message }) => {
             assert!(message.contains("group \"ghosts\" is not in the image's /etc/group"), "{message}");
@@ -336,10 +336,10 @@ fn a_device_gives_only_the_requested_access(bench: &mut Bench) {
         access: access.into(),
     };
     let mut request = bench.request(&["open", "/dev/made/kmsg", "/dev/net/tun", "/dev/null"]);
-    request.profile.devices = vec![device("/dev/kmsg", "/dev/made/kmsg", "w")];
+    request.options.devices = vec![device("/dev/kmsg", "/dev/made/kmsg", "w")];
     let tun = Path::new("/dev/net/tun").exists();
     if tun {
-        request.profile.devices.push(device("/dev/net/tun", "/dev/net/tun", "rwm"));
+        request.options.devices.push(device("/dev/net/tun", "/dev/net/tun", "rwm"));
     }
     let limited = bench.executor.limits_unenforced().is_none();
     let output = bench.succeeds(request);
@@ -361,18 +361,18 @@ fn invalid_devices_and_settings_of_the_machine_are_refused(bench: &mut Bench) {
         access: "rwm".into(),
     };
     bench.refuses(
-        &|request| request.profile.devices = vec![device("/proc/version", "/dev/x")],
+        &|request| request.options.devices = vec![device("/proc/version", "/dev/x")],
         "not a device",
     );
-    bench.refuses(&|request| request.profile.devices = vec![device("/no/such", "/dev/x")], "device /no/such");
+    bench.refuses(&|request| request.options.devices = vec![device("/no/such", "/dev/x")], "device /no/such");
     bench.refuses(
-        &|request| request.profile.devices = vec![device("/dev/null", "/dev/../x")],
+        &|request| request.options.devices = vec![device("/dev/null", "/dev/../x")],
         "not an absolute path",
     );
     let sysctl = |name: &str| [(name.to_owned(), "1".to_owned())].into();
-    bench.refuses(&|request| request.profile.sysctls = sysctl("kernel.panic"), "not namespaced");
+    bench.refuses(&|request| request.options.sysctls = sysctl("kernel.panic"), "not namespaced");
     let mut request = bench.request(&["exit", "0"]);
-    request.profile.sysctls = sysctl("net.no.such");
+    request.options.sysctls = sysctl("net.no.such");
     match bench.start(request) {
         Err(Error::Start { message, .. }) => assert!(message.contains("no such setting"), "{message}"),
         other => panic!("{other:?}"),

@@ -72,18 +72,18 @@ const ASKED: &[(&str, Change)] = &[
     ("nothing", |_| {}),
     ("a user", |request| {
         request.user = "web".into();
-        request.profile.groups = vec!["www".into(), "55".into()];
+        request.options.groups = vec!["www".into(), "55".into()];
         request.workdir = "/srv/made/for/it".into();
         request.env = vec!["COLOUR=blue".into(), "HOME=/elsewhere".into()];
     }),
     ("rights", |request| {
-        request.profile.cap_add = vec!["NET_RAW".into(), "SYS_PTRACE".into()];
-        request.profile.cap_drop = vec!["CHOWN".into()];
-        request.profile.seccomp = Seccomp::Unconfined;
-        request.profile.new_privileges = true;
+        request.options.cap_add = vec!["NET_RAW".into(), "SYS_PTRACE".into()];
+        request.options.cap_drop = vec!["CHOWN".into()];
+        request.options.seccomp = Seccomp::Unconfined;
+        request.options.new_privileges = true;
     }),
     ("no rights", |request| {
-        request.profile.cap_drop = vec!["ALL".into()];
+        request.options.cap_drop = vec!["ALL".into()];
         request.privileges.read_only_root = true;
     }),
     ("limits", |request| {
@@ -91,9 +91,9 @@ const ASKED: &[(&str, Change)] = &[
         request.limits.nano_cpus = Some(500_000_000);
         request.limits.pids = Some(50);
         let ulimit = |name: &str, soft, hard| (name.to_owned(), Ulimit { soft, hard });
-        request.profile.ulimits =
+        request.options.ulimits =
             [ulimit("nofile", 100, 200), ulimit("core", 0, 0), ulimit("nproc", 50, 60)].into();
-        request.profile.oom_score_adj = 321;
+        request.options.oom_score_adj = 321;
     }),
     ("mounts", |request| {
         request.mounts = vec![
@@ -107,15 +107,15 @@ const ASKED: &[(&str, Change)] = &[
             Mount::Bind { source: "/usr".into(), target: "/mnt/ro".into(), readonly: true },
             Mount::Bind { source: "/etc/hostname".into(), target: "/mnt/deep/file".into(), readonly: false },
         ];
-        request.profile.shm_bytes = Some(1 << 20);
+        request.options.shm_bytes = Some(1 << 20);
     }),
     ("settings", |request| {
         let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-        request.profile.sysctls = [pair("net.ipv4.ip_default_ttl", "42"), pair("kernel.shmmni", "77")].into();
-        request.profile.devices =
+        request.options.sysctls = [pair("net.ipv4.ip_default_ttl", "42"), pair("kernel.shmmni", "77")].into();
+        request.options.devices =
             vec![Device { source: "/dev/kmsg".into(), target: "/dev/made/kmsg".into(), access: "w".into() }];
-        request.profile.hosts = vec![("db".into(), "10.0.0.9".parse().unwrap())];
-        request.profile.dns.servers = vec!["10.0.0.1".parse().unwrap()];
+        request.options.hosts = vec![("db".into(), "10.0.0.9".parse().unwrap())];
+        request.options.dns.servers = vec!["10.0.0.1".parse().unwrap()];
     }),
 ];
 
@@ -160,16 +160,16 @@ fn seen(bench: &mut Bench) -> Vec<(String, BTreeSet<String>)> {
         None => line.to_owned(),
     };
     let mut found = Vec::new();
-    for words in ["probe", "profile", "calls"] {
+    for message in ["probe", "profile", "calls"] {
         for (what, change) in ASKED {
-            let mut request = bench.request(&[words]);
+            let mut request = bench.request(&[message]);
             request.hostname = "same".into();
             change(&mut request);
             let (code, output) = bench.run(request);
-            assert_eq!(code, 0, "{words} of {what}: {output}");
+            assert_eq!(code, 0, "{message} of {what}: {output}");
             // Memory use and waiting times of a process do not depend on its container's settings.
-            let lines = output.lines().filter(|line| *words != *"profile" || !line.contains(": "));
-            found.push((format!("{words} of {what}"), lines.map(whose).collect()));
+            let lines = output.lines().filter(|line| *message != *"profile" || !line.contains(": "));
+            found.push((format!("{message} of {what}"), lines.map(whose).collect()));
         }
     }
     found
@@ -213,8 +213,8 @@ fn told(bench: &mut Bench) -> Vec<(&'static str, i32, Option<i32>, bool)> {
         ("no more lease", &["hang"], |_, _| {}),
     ];
     let mut found = Vec::new();
-    for (what, words, act) in ways.iter().filter(|(what, ..)| limited || *what != "want of memory") {
-        let mut request = bench.request(words);
+    for (what, text, act) in ways.iter().filter(|(what, ..)| limited || *what != "want of memory") {
+        let mut request = bench.request(text);
         request.limits.memory_bytes = limited.then_some(48 << 20);
         request.lease = (*what == "no more lease").then_some(Duration::from_millis(300));
         let id = bench.start(request).unwrap();
@@ -272,7 +272,7 @@ fn options_that_another_runtime_lacks_are_refused(bench: &mut Bench) {
     }
     let changes: [(Change, &str); 2] = [
         (|request| request.init = true, "--init"),
-        (|request| request.profile.userns = Userns::Auto, "--userns"),
+        (|request| request.options.userns = Userns::Auto, "--userns"),
     ];
     for (change, flag) in changes {
         let mut request = bench.request(&["exit", "0"]);
@@ -329,16 +329,16 @@ fn an_unusable_runtime_is_refused_at_once(bench: &mut Bench) {
     if !shell {
         eprintln!("skipped for programs that say something: there is no shell here");
     }
-    for (path, words) in table.into_iter().take(if shell { usize::MAX } else { 3 }) {
+    for (path, message) in table.into_iter().take(if shell { usize::MAX } else { 3 }) {
         let cgroup = format!("{}-refused", bench.config.cgroup_parent);
         let [root, run] = ["refused", "refused-run"].map(|name| bench.directory.path().join(name));
         let config = Config { runtime: Some(path.clone()), ..bench::config(root, run, &cgroup) };
         match bench.wait(Executor::open(config)).err() {
-            Some(Error::Runtime(said)) => {
-                assert!(said.contains(words) && said.contains(path.to_str().unwrap()), "{said}");
-                assert!(!said.contains('\n'), "{said}");
+            Some(Error::Runtime(output)) => {
+                assert!(output.contains(message) && output.contains(path.to_str().unwrap()), "{output}");
+                assert!(!output.contains('\n'), "{output}");
             }
-            other => panic!("{words}: {other:?}"),
+            other => panic!("{message}: {other:?}"),
         }
         assert_eq!(Bench::cgroups_at(&cgroup), Vec::<PathBuf>::new(), "it has left cgroups");
     }

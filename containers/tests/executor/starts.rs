@@ -17,7 +17,7 @@ pub const CLAIMS: &[Claim] = claims![
 ];
 
 fn a_program_that_cannot_be_executed_is_explained(bench: &mut Bench) {
-    for (program, code, words) in [
+    for (program, code, text) in [
         ("/foo", 127, "exec \"/foo\": no such file or directory"),
         ("foo", 127, "exec \"foo\": executable file not found in $PATH"),
         ("/bin/data", 126, "exec \"/bin/data\": permission denied"),
@@ -30,25 +30,27 @@ fn a_program_that_cannot_be_executed_is_explained(bench: &mut Bench) {
         let id = request.id.clone();
         let mut events = bench.executor.events();
         match bench.start(request) {
-            Err(Error::Start { code: told, message }) => assert_eq!((told, message.as_str()), (code, words)),
+            Err(Error::Start { code: output, message }) => {
+                assert_eq!((output, message.as_str()), (code, text))
+            }
             other => panic!("{program}: {other:?}"),
         }
         let State::Exited(exit) = bench.executor.inspect(&id).unwrap().state else {
             panic!("{program} is not known to have failed");
         };
-        assert_eq!((exit.code, exit.error.as_deref(), exit.started_unix_ns), (code, Some(words), None));
+        assert_eq!((exit.code, exit.error.as_deref(), exit.started_unix_ns), (code, Some(text), None));
         assert_eq!(bench.wait(events.next()), Some(Event::Exited { id: id.clone(), exit }));
         assert!(matches!(bench.wait(bench.executor.start(&id)), Err(Error::Ended(_))));
     }
 }
 
 fn a_failed_setup_is_explained(bench: &mut Bench) {
-    let mut explained = |change: &dyn Fn(&mut ContainerRequest), words: &str| {
+    let mut explained = |change: &dyn Fn(&mut ContainerRequest), text: &str| {
         let mut request = bench.request(&["exit", "0"]);
         change(&mut request);
         match bench.start(request) {
-            Err(Error::Start { code: 125, message }) => assert!(message.contains(words), "{message}"),
-            other => panic!("{words}: {other:?}"),
+            Err(Error::Start { code: 125, message }) => assert!(message.contains(text), "{message}"),
+            other => panic!("{text}: {other:?}"),
         }
     };
     explained(&|request| request.user = "ghost".into(), "user \"ghost\" is not in the image's /etc/passwd");
@@ -81,7 +83,7 @@ fn invalid_requests_are_refused(bench: &mut Bench) {
     bench.refuses(&|request| request.mounts = bind("/etc", "/proc/self"), "reserved for the kernel");
     bench.refuses(&|request| request.mounts = bind("/no/such", "/x"), "bind source /no/such");
     bench.refuses(&|request| request.stop_signal = 99, "invalid stop signal");
-    bench.refuses(&|request| request.profile.cap_add = vec!["FLY".into()], "unknown capability \"FLY\"");
+    bench.refuses(&|request| request.options.cap_add = vec!["FLY".into()], "unknown capability \"FLY\"");
     assert!(bench.executor.list().is_empty());
 }
 

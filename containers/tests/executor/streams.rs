@@ -25,20 +25,20 @@ fn listen(bench: &Bench, id: &str) -> (rswarm_containers::executor::Attached, st
 
 fn attached_clients_write_to_standard_input(bench: &mut Bench) {
     let mut request = bench.request(&["echo"]);
-    request.profile.stdin = true;
+    request.options.stdin = true;
     let id = bench.start(request).unwrap();
     bench.until_said(&id, "ready");
     let (mut attached, mut reader) = listen(bench, &id);
     let mut input = File::from(attached.take_input().expect("its standard input"));
     input.write_all(b"one\n").unwrap();
-    let mut answer = [0; 8];
-    reader.read_exact(&mut answer).unwrap();
-    assert_eq!(&answer, b"got one\n");
+    let mut response = [0; 8];
+    reader.read_exact(&mut response).unwrap();
+    assert_eq!(&response, b"got one\n");
     // A second client can attach and detach.
     let (mut other, mut also) = listen(bench, &id);
     File::from(other.take_input().unwrap()).write_all(b"two\n").unwrap();
-    also.read_exact(&mut answer).unwrap();
-    assert_eq!(&answer, b"got two\n");
+    also.read_exact(&mut response).unwrap();
+    assert_eq!(&response, b"got two\n");
     drop((other, also));
     bench.wait(bench.executor.close_stdin(&id)).unwrap();
     drop(input);
@@ -113,7 +113,7 @@ fn an_awaited_client_gets_all_output_and_slows_the_container_down(bench: &mut Be
     // More output than the pipe buffers and the log can hold.
     let mut request = bench.request(&["count", "200000"]);
     request.log = LogOptions { file_bytes_max: 64 << 10, files_max: 1, ..LogOptions::default() };
-    request.profile.awaits_listener = true;
+    request.options.awaits_listener = true;
     let id = bench.start(request).unwrap();
     let (mut attached, mut reader) = listen(bench, &id);
     let mut heard = String::new();
@@ -126,10 +126,10 @@ fn an_awaited_client_gets_all_output_and_slows_the_container_down(bench: &mut Be
 }
 
 fn a_terminal_has_a_type_and_is_the_console(bench: &mut Bench) {
-    for (words, expected) in
+    for (message, expected) in
         [(&["names"][..], "TERM=xterm"), (&["open", "/dev/console"][..], "/dev/console write ok")]
     {
-        let mut request = bench.request(words);
+        let mut request = bench.request(message);
         request.tty = true;
         let output = bench.succeeds(request);
         assert!(
@@ -141,7 +141,7 @@ fn a_terminal_has_a_type_and_is_the_console(bench: &mut Bench) {
 
 fn a_container_continues_without_its_awaited_client(bench: &mut Bench) {
     let mut request = bench.request(&["echo"]);
-    request.profile.awaits_listener = true;
+    request.options.awaits_listener = true;
     let id = bench.start(request).unwrap();
     // A signal ends the wait for the first client.
     bench.wait(bench.executor.kill(&id, 18)).unwrap();

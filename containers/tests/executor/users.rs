@@ -23,7 +23,7 @@ pub const CLAIMS: &[Claim] = claims![
 /// Whether this machine cannot map user ids; if so, the reason is printed.
 pub fn cannot(bench: &mut Bench) -> bool {
     let mut request = bench.request(&["exit", "0"]);
-    request.profile.userns = Userns::Auto;
+    request.options.userns = Userns::Auto;
     match bench.start(request) {
         Ok(_) => false,
         Err(Error::Start { message, .. }) if message.contains("ID-mapped mount") => {
@@ -59,7 +59,7 @@ fn root_in_a_user_namespace_has_no_rights_outside(bench: &mut Bench) {
     fs::set_permissions(&outside, fs::Permissions::from_mode(0o755)).unwrap();
     for (user, uid) in [("", 0), ("web", 33)] {
         let mut request = bench.request(&["hang"]);
-        (request.profile.userns, request.user) = (Userns::Auto, user.into());
+        (request.options.userns, request.user) = (Userns::Auto, user.into());
         let id = bench.start(request).unwrap();
         let base = first(bench, &id);
         let (uid, gid) = (base + uid, base + if uid == 0 { 0 } else { 34 });
@@ -86,7 +86,7 @@ fn root_in_a_user_namespace_has_no_rights_outside(bench: &mut Bench) {
         bench.wait(bench.executor.stop(&id, Duration::ZERO)).unwrap();
     }
     let mut request = bench.request(&["who"]);
-    (request.profile.userns, request.user) = (Userns::Auto, "70000".into());
+    (request.options.userns, request.user) = (Userns::Auto, "70000".into());
     match bench.start(request) {
         Err(Error::Start { message, .. }) => {
             assert!(message.contains("user or group 70000 is not mapped"), "{message}")
@@ -111,7 +111,7 @@ fn files_keep_the_numbers_that_users_have_inside(bench: &mut Bench) {
     // Each container can read the files of the previous one, with or without a user namespace.
     for (number, userns) in [(1, Userns::Auto), (2, Userns::Host), (3, Userns::Auto)] {
         let mut request = bench.request(&["owners", &number.to_string()]);
-        request.profile.userns = userns;
+        request.options.userns = userns;
         request.mounts = vec![
             mount(&volume, "/volume"),
             Mount::Tmpfs {
@@ -153,7 +153,7 @@ fn files_keep_the_numbers_that_users_have_inside(bench: &mut Bench) {
     assert!(!bench.image().join("data/made").exists());
     // A mount that cannot be ID-mapped is rejected, instead of showing the wrong owners.
     let mut request = bench.request(&["exit", "0"]);
-    request.profile.userns = Userns::Auto;
+    request.options.userns = Userns::Auto;
     request.mounts = vec![mount(Path::new("/proc/self/fdinfo"), "/mapped")];
     match bench.start(request) {
         Err(Error::Start { code: 125, message }) => {
@@ -168,7 +168,7 @@ fn the_default_profile_holds_for_users_of_its_own(bench: &mut Bench) {
         return;
     }
     let mut request = bench.request(&["profile"]);
-    request.profile.userns = Userns::Auto;
+    request.options.userns = Userns::Auto;
     let output = bench.succeeds(request);
     for line in [
         "CapEff: 00000000a80425fb",
@@ -190,19 +190,19 @@ fn the_default_profile_holds_for_users_of_its_own(bench: &mut Bench) {
     }
     // Even with all capabilities, root in the container can do nothing outside.
     let mut request = bench.request(&["grasp"]);
-    request.profile.userns = Userns::Auto;
-    request.profile.cap_add = vec!["ALL".into()];
-    request.profile.seccomp = Seccomp::Unconfined;
+    request.options.userns = Userns::Auto;
+    request.options.cap_add = vec!["ALL".into()];
+    request.options.seccomp = Seccomp::Unconfined;
     let (code, output) = bench.run(request);
     assert_eq!((code, output.as_str()), (0, "mount EPERM\nhostname EPERM\nnetwork EPERM\nnode EPERM\n"));
     // An init and a terminal work as usual.
     let mut request = bench.request(&["orphans"]);
-    (request.profile.userns, request.init) = (Userns::Auto, true);
+    (request.options.userns, request.init) = (Userns::Auto, true);
     let id = bench.start(request).unwrap();
     bench.until_said(&id, "ready");
     assert_eq!(bench.wait(bench.executor.stop(&id, TIMEOUT)).unwrap().unwrap().code, 7);
     let mut request = bench.request(&["terminal"]);
-    (request.profile.userns, request.tty, request.user) = (Userns::Auto, true, "web".into());
+    (request.options.userns, request.tty, request.user) = (Userns::Auto, true, "web".into());
     let id = bench.start(request).unwrap();
     bench.until_said(&id, "24x80 on /dev/pts/0\r");
 }
@@ -212,7 +212,7 @@ fn files_are_copied_as_its_own_users_have_them(bench: &mut Bench) {
         return;
     }
     let mut request = bench.request(&["wait-for", "/data/arrived"]);
-    request.profile.userns = Userns::Auto;
+    request.options.userns = Userns::Auto;
     let id = bench.start(request).unwrap();
     let from = tempfile::tempdir().unwrap();
     fs::write(from.path().join("arrived"), "hello").unwrap();
@@ -258,7 +258,7 @@ fn two_containers_never_share_a_range_of_user_ids(bench: &mut Bench) {
     let ids: Vec<String> = (0..3)
         .map(|_| {
             let mut request = bench.request(&["hang"]);
-            request.profile.userns = Userns::Auto;
+            request.options.userns = Userns::Auto;
             bench.start(request).unwrap()
         })
         .collect();
@@ -266,7 +266,7 @@ fn two_containers_never_share_a_range_of_user_ids(bench: &mut Bench) {
     // A restarted daemon knows which container has which range.
     bench.reopen();
     let mut request = bench.request(&["hang"]);
-    request.profile.userns = Userns::Auto;
+    request.options.userns = Userns::Auto;
     let id = bench.start(request).unwrap();
     firsts.push(first(bench, &id));
     let mut distinct = firsts.clone();
@@ -276,7 +276,7 @@ fn two_containers_never_share_a_range_of_user_ids(bench: &mut Bench) {
     // A free range is used again.
     bench.wait(bench.executor.remove(&ids[0])).unwrap();
     let mut request = bench.request(&["hang"]);
-    request.profile.userns = Userns::Auto;
+    request.options.userns = Userns::Auto;
     let id = bench.start(request).unwrap();
     assert_eq!(first(bench, &id), firsts[0]);
     assert!(matches!(bench.executor.inspect(&id).unwrap().state, State::Running(_)));

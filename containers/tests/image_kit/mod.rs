@@ -186,12 +186,12 @@ pub fn oci_archive(name: &str, layers: &[Vec<u8>], compress: fn(&[u8]) -> Vec<u8
 
 // ---- the store under test ----
 
-pub struct Place {
+pub struct Fixture {
     pub directory: tempfile::TempDir,
     pub store: Store,
 }
 
-impl Place {
+impl Fixture {
     pub fn new() -> Self {
         Self::with(Limits::default())
     }
@@ -239,12 +239,12 @@ impl Place {
 
 // ---- pulling ----
 
-pub fn pull(place: &Place, reference: &Reference) -> Result<Image, Error> {
-    pull_with(place, reference, &Registries::default(), |_| {})
+pub fn pull(fixture: &Fixture, reference: &Reference) -> Result<Image, Error> {
+    pull_with(fixture, reference, &Registries::default(), |_| {})
 }
 
 pub fn pull_with(
-    place: &Place,
+    fixture: &Fixture,
     reference: &Reference,
     registries: &Registries,
     report: impl Fn(Progress) + Send + Sync,
@@ -253,7 +253,7 @@ pub fn pull_with(
     let bound = Duration::from_secs(60);
     runtime
         .block_on(async {
-            tokio::time::timeout(bound, place.store.pull(reference, registries, report)).await
+            tokio::time::timeout(bound, fixture.store.pull(reference, registries, report)).await
         })
         .unwrap()
 }

@@ -24,7 +24,7 @@ pub enum Fault {
 
 /// The access control of the registry.
 #[derive(Clone, Debug, Default)]
-pub enum Door {
+pub enum Auth {
     /// Every client may read.
     #[default]
     Open,
@@ -42,7 +42,7 @@ pub struct Shelves {
     /// The faults to inject into the next responses for a path, in order.
     pub faults: BTreeMap<String, Vec<Fault>>,
     /// The access control.
-    pub door: Door,
+    pub door: Auth,
     /// The registry's deviations from the protocol.
     pub habits: Habits,
     /// Requests for a range get the whole blob.
@@ -62,7 +62,7 @@ pub struct Shelves {
 /// The chunk size for response bodies, in bytes.
 const PART: usize = 256 * 1024;
 
-/// The token of `Door::Bearer`.
+/// The token of `Auth::Bearer`.
 const TOKEN: &str = "opensesame";
 
 /// A registry on loopback, which runs until the test process exits.
@@ -171,7 +171,7 @@ impl Registry {
         self.shelves.lock().unwrap().faults.insert(path.to_owned(), faults.to_vec());
     }
 
-    pub fn guard(&self, door: Door) {
+    pub fn guard(&self, door: Auth) {
         self.shelves.lock().unwrap().door = door;
     }
 }
@@ -190,7 +190,7 @@ struct Asked {
 }
 
 fn read<S: Read>(stream: &mut io::BufReader<S>) -> io::Result<Asked> {
-    let (mut asked, mut first) = (Asked::default(), true);
+    let (mut requested, mut first) = (Asked::default(), true);
     loop {
         let mut line = String::new();
         if stream.read_line(&mut line)? == 0 {
@@ -200,37 +200,37 @@ fn read<S: Read>(stream: &mut io::BufReader<S>) -> io::Result<Asked> {
         match line.split_once(": ") {
             _ if first => {
                 let mut words = line.split(' ').map(str::to_owned);
-                asked.method = words.next().unwrap_or_default();
+                requested.method = words.next().unwrap_or_default();
                 let target = words.next().unwrap_or_default();
                 let (path, query) = target.split_once('?').unwrap_or((&target, ""));
-                (asked.path, asked.query) = (path.to_owned(), query.to_owned());
+                (requested.path, requested.query) = (path.to_owned(), query.to_owned());
                 first = false;
             }
             _ if line.is_empty() => break,
             None => {}
             Some((key, value)) => match &*key.to_ascii_lowercase() {
-                "range" => asked.range = Some(value.to_owned()),
-                "authorization" => asked.auth = Some(value.to_owned()),
-                "content-type" => asked.kind = value.to_owned(),
-                "content-length" => asked.length = Some(value.parse().unwrap()),
+                "range" => requested.range = Some(value.to_owned()),
+                "authorization" => requested.auth = Some(value.to_owned()),
+                "content-type" => requested.kind = value.to_owned(),
+                "content-length" => requested.length = Some(value.parse().unwrap()),
                 _ => {}
             },
         }
     }
-    asked.body.resize(asked.length.unwrap_or(0), 0);
-    stream.read_exact(&mut asked.body)?;
-    Ok(asked)
+    requested.body.resize(requested.length.unwrap_or(0), 0);
+    stream.read_exact(&mut requested.body)?;
+    Ok(requested)
 }
 
 fn answer<S: Read + Write>(stream: S, base: &str, shelves: &Mutex<Shelves>) -> io::Result<()> {
     let mut stream = io::BufReader::new(stream);
-    let asked = read(&mut stream)?;
+    let requested = read(&mut stream)?;
     let (head, body, fault) = {
         let mut shelves = shelves.lock().unwrap();
-        let range = asked.range.as_ref().map_or(String::new(), |range| format!(" {range}"));
-        shelves.seen.push(format!("{} {}{range}", asked.method, asked.path));
-        shelves.shown.push(asked.auth.clone());
-        let fault = shelves.faults.get_mut(&asked.path).filter(|faults| !faults.is_empty());
+        let range = requested.range.as_ref().map_or(String::new(), |range| format!(" {range}"));
+        shelves.seen.push(format!("{} {}{range}", requested.method, requested.path));
+        shelves.shown.push(requested.auth.clone());
+        let fault = shelves.faults.get_mut(&requested.path).filter(|faults| !faults.is_empty());
         match fault.map(|faults| faults.remove(0)) {
             Some(Fault::Status(status)) => {
                 let after = shelves.habits.retry_after;
@@ -238,14 +238,14 @@ fn answer<S: Read + Write>(stream: S, base: &str, shelves: &Mutex<Shelves>) -> i
                 (format!("{status} No{after}"), Vec::new(), None)
             }
             fault => {
-                let (head, body) = shelves.answer(&asked, base);
+                let (head, body) = shelves.answer(&requested, base);
                 (head, body, fault)
             }
         }
     };
     let stream = stream.get_mut();
     write!(stream, "HTTP/1.1 {head}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len())?;
-    if asked.method != "HEAD" {
+    if requested.method != "HEAD" {
         let end = match fault {
             Some(Fault::Cut(at) | Fault::Stall(at)) => at.min(body.len()),
             _ => body.len(),
@@ -274,16 +274,19 @@ impl Shelves {
         until
     }
 
-    fn answer(&mut self, asked: &Asked, base: &str) -> (String, Vec<u8>) {
+    fn answer(&mut self, requested: &Asked, base: &str) -> (String, Vec<u8>) {
         let json = "Content-Type: application/json";
-        if asked.path == "/old-token" {
-            return (format!("307 Temporary Redirect\r\nLocation: {base}/token?{}", asked.query), Vec::new());
+        if requested.path == "/old-token" {
+            return (
+                format!("307 Temporary Redirect\r\nLocation: {base}/token?{}", requested.query),
+                Vec::new(),
+            );
         }
-        if asked.path == "/token" {
-            let is_open = self.habits.hides_names && asked.auth.is_none();
+        if requested.path == "/token" {
+            let is_open = self.habits.hides_names && requested.auth.is_none();
             return match &self.door {
-                Door::Bearer(expected) if is_open || asked.auth.as_ref() == Some(expected) => {
-                    let token = if self.habits.grants(&asked.query) { TOKEN } else { "useless" };
+                Auth::Bearer(expected) if is_open || requested.auth.as_ref() == Some(expected) => {
+                    let token = if self.habits.grants(&requested.query) { TOKEN } else { "useless" };
                     (format!("200 OK\r\n{json}"), format!(r#"{{"token":"{token}"}}"#).into_bytes())
                 }
                 _ => {
@@ -293,59 +296,60 @@ impl Shelves {
             };
         }
         let (needed, challenge) = match &self.door {
-            Door::Open => (None, String::new()),
-            Door::Basic(expected) => (Some(expected.clone()), "Basic realm=\"test\"".to_owned()),
-            Door::Bearer(_) => (Some(format!("Bearer {TOKEN}")), self.habits.challenge(base)),
+            Auth::Open => (None, String::new()),
+            Auth::Basic(expected) => (Some(expected.clone()), "Basic realm=\"test\"".to_owned()),
+            Auth::Bearer(_) => (Some(format!("Bearer {TOKEN}")), self.habits.challenge(base)),
         };
-        let is_hidden =
-            self.habits.hides_names && asked.method == "GET" && !self.content.contains_key(&asked.path);
-        if needed.is_some() && (needed != asked.auth || is_hidden) {
+        let is_hidden = self.habits.hides_names
+            && requested.method == "GET"
+            && !self.content.contains_key(&requested.path);
+        if needed.is_some() && (needed != requested.auth || is_hidden) {
             let words =
                 br#"{"errors":[{"code":"UNAUTHORIZED","message":"authentication required for the vault"}]}"#;
             return (format!("401 Unauthorized\r\nWWW-Authenticate: {challenge}\r\n{json}"), words.to_vec());
         }
-        if let Some(to) = self.moved.get(&asked.path) {
+        if let Some(to) = self.moved.get(&requested.path) {
             return (format!("307 Temporary Redirect\r\nLocation: {to}"), Vec::new());
         }
-        match &*asked.method {
+        match &*requested.method {
             "HEAD" if self.habits.no_head => ("405 Method Not Allowed".into(), Vec::new()),
-            "POST" if self.habits.wants_length && asked.length.is_none() => {
+            "POST" if self.habits.wants_length && requested.length.is_none() => {
                 ("411 Length Required".into(), Vec::new())
             }
-            "POST" if asked.path.ends_with("/blobs/uploads/") => {
+            "POST" if requested.path.ends_with("/blobs/uploads/") => {
                 let address = if self.habits.forgets_tls { self.habits.address(base) } else { String::new() };
-                (format!("202 Accepted\r\nLocation: {address}{}1?state=x", asked.path), Vec::new())
+                (format!("202 Accepted\r\nLocation: {address}{}1?state=x", requested.path), Vec::new())
             }
-            "PUT" if asked.path.contains("/blobs/uploads/") => {
-                let digest = asked.query.split("digest=sha256%3A").nth(1).unwrap_or_default();
-                if Digest::of(&asked.body).hex() != digest {
+            "PUT" if requested.path.contains("/blobs/uploads/") => {
+                let digest = requested.query.split("digest=sha256%3A").nth(1).unwrap_or_default();
+                if Digest::of(&requested.body).hex() != digest {
                     let words = br#"{"errors":[{"code":"DIGEST_INVALID","message":"not what it says"}]}"#;
                     return (format!("400 Bad Request\r\n{json}"), words.to_vec());
                 }
-                let repository = asked.path.split("/blobs/").next().unwrap_or_default();
+                let repository = requested.path.split("/blobs/").next().unwrap_or_default();
                 let path = format!("{repository}/blobs/sha256:{digest}");
-                self.content.insert(path, ("application/octet-stream".into(), asked.body.clone()));
+                self.content.insert(path, ("application/octet-stream".into(), requested.body.clone()));
                 ("201 Created".into(), Vec::new())
             }
             "PUT" => {
-                let digest = Digest::of(&asked.body);
-                let (name, _) = asked.path.rsplit_once('/').unwrap_or_default();
-                for path in [asked.path.clone(), format!("{name}/{digest}")] {
-                    self.content.insert(path, (asked.kind.clone(), asked.body.clone()));
+                let digest = Digest::of(&requested.body);
+                let (name, _) = requested.path.rsplit_once('/').unwrap_or_default();
+                for path in [requested.path.clone(), format!("{name}/{digest}")] {
+                    self.content.insert(path, (requested.kind.clone(), requested.body.clone()));
                 }
                 ("201 Created".into(), Vec::new())
             }
-            _ if asked.path == "/v2/" => (format!("200 OK\r\n{json}"), b"{}".to_vec()),
-            _ => self.get(asked),
+            _ if requested.path == "/v2/" => (format!("200 OK\r\n{json}"), b"{}".to_vec()),
+            _ => self.get(requested),
         }
     }
 
-    fn get(&self, asked: &Asked) -> (String, Vec<u8>) {
-        let Some((kind, bytes)) = self.content.get(&asked.path) else {
+    fn get(&self, requested: &Asked) -> (String, Vec<u8>) {
+        let Some((kind, bytes)) = self.content.get(&requested.path) else {
             let words = br#"{"errors":[{"code":"MANIFEST_UNKNOWN","message":"manifest unknown"}]}"#;
             return ("404 Not Found\r\nContent-Type: application/json".into(), words.to_vec());
         };
-        let range = asked.range.as_ref().filter(|_| !self.no_ranges);
+        let range = requested.range.as_ref().filter(|_| !self.no_ranges);
         let from = range.and_then(|range| range.strip_prefix("bytes=")?.strip_suffix('-')?.parse().ok());
         let digest = Digest::of(bytes);
         match from {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
-use crate::image_kit::{Layer, Place, docker_archive, gzip, oci_archive, oci_blobs, tarball};
+use crate::image_kit::{Fixture, Layer, docker_archive, gzip, oci_archive, oci_blobs, tarball};
 use rswarm_containers::image::{Digest, Limits, Reference};
 use serde_json::{Value, json};
 use tar::EntryType;
@@ -36,7 +36,7 @@ fn a_tag_alone_does_not_name_an_image() {
         ("web:1.27", Some("web:1.27")),
         ("shop/web", Some("shop/web:latest")),
     ] {
-        let loaded = Place::new().load(archive_beside(name, &[], Vec::new())).unwrap().remove(0);
+        let loaded = Fixture::new().load(archive_beside(name, &[], Vec::new())).unwrap().remove(0);
         let expected: Vec<Reference> = expected.into_iter().map(|name| name.parse().unwrap()).collect();
         assert_eq!(loaded.references, expected, "{name}");
     }
@@ -60,7 +60,7 @@ fn signatures_and_unknown_documents_beside_an_image_are_left_out() {
     ];
     let path = |bytes: &[u8]| format!("blobs/sha256/{}", Digest::of(bytes).hex());
     let more = [b"<x/>".to_vec(), b"{}".to_vec(), signature].map(|bytes| (path(&bytes), bytes)).to_vec();
-    let loaded = Place::new().load(archive_beside("shop/web:1", &others, more)).unwrap();
+    let loaded = Fixture::new().load(archive_beside("shop/web:1", &others, more)).unwrap();
     assert_eq!(loaded.len(), 1);
     assert_eq!(loaded[0].references[0].familiar(), "shop/web:1");
 }
@@ -75,9 +75,9 @@ fn a_zstd_layer_may_begin_with_a_frame_to_skip() {
     };
     let layers = [Layer::new().mode("a", &[7; 100_000], 0o644).end()];
     for archive in [oci_archive("x:1", &layers, parallel), parallel(&docker_archive(&["x:1"], &layers))] {
-        let place = Place::new();
-        place.load(archive).unwrap();
-        assert_eq!(fs::read(place.top_layer("x:1").join("a")).unwrap(), [7; 100_000]);
+        let fixture = Fixture::new();
+        fixture.load(archive).unwrap();
+        assert_eq!(fs::read(fixture.top_layer("x:1").join("a")).unwrap(), [7; 100_000]);
     }
 }
 
@@ -94,9 +94,9 @@ fn devices_that_every_container_has_are_kept_for_chroots() {
         .dir("jail/dev")
         .device(EntryType::Char, "jail/dev/null", 1, 3)
         .device(EntryType::Char, "jail/dev/kmsg", 1, 11);
-    let place = Place::new();
-    place.load(docker_archive(&["x:1"], &[layer.end()])).unwrap();
-    let dev = place.top_layer("x:1").join("jail/dev");
+    let fixture = Fixture::new();
+    fixture.load(docker_archive(&["x:1"], &[layer.end()])).unwrap();
+    let dev = fixture.top_layer("x:1").join("jail/dev");
     let null = fs::symlink_metadata(dev.join("null")).unwrap();
     assert_eq!((null.rdev(), null.mode() & 0o777), (rustix::fs::makedev(1, 3), 0o666));
     assert!(!dev.join("kmsg").exists());
@@ -107,8 +107,8 @@ fn a_large_blob_may_unpack_to_a_large_layer() {
     let noise: Vec<u8> = (0..50_000_u32).flat_map(|i| i.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
     let limits = Limits { layer_bytes: 1000, ..Limits::default() };
     let model = Layer::new().mode("model", &noise, 0o644).end();
-    Place::with(limits).load(docker_archive(&["x:1"], &[model])).unwrap();
+    Fixture::with(limits).load(docker_archive(&["x:1"], &[model])).unwrap();
     let bomb = Layer::new().mode("zeros", &[0; 200_000], 0o644).end();
-    let error = Place::with(limits).load(oci_archive("x:1", &[bomb], gzip)).unwrap_err().to_string();
+    let error = Fixture::with(limits).load(oci_archive("x:1", &[bomb], gzip)).unwrap_err().to_string();
     assert!(error.contains("unpacks to more than"), "{error}");
 }

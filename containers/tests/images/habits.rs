@@ -4,8 +4,8 @@ use std::fs;
 use std::process::Command;
 
 use crate::image_kit::habits::Habits;
-use crate::image_kit::registry::{Door, Fault, Registry};
-use crate::image_kit::{Layer, Place, docker_archive, pull, pull_with};
+use crate::image_kit::registry::{Auth, Fault, Registry};
+use crate::image_kit::{Fixture, Layer, docker_archive, pull, pull_with};
 use rswarm_containers::image::{Error, Registries};
 use serde_json::json;
 
@@ -28,17 +28,17 @@ fn settings(registry: &Registry, directory: &tempfile::TempDir) -> Registries {
 
 /// Pushes an image to a registry that requires a token, and pulls it again.
 fn round_trip(registry: &Registry, habits: Habits) -> Result<(), Error> {
-    registry.guard(Door::Bearer("Basic dTpw".into()));
+    registry.guard(Auth::Bearer("Basic dTpw".into()));
     registry.shelves.lock().unwrap().habits = habits;
-    let (directory, place, reference) =
-        (tempfile::tempdir().unwrap(), Place::new(), registry.reference("x:1"));
+    let (directory, fixture, reference) =
+        (tempfile::tempdir().unwrap(), Fixture::new(), registry.reference("x:1"));
     let registries = settings(registry, &directory);
-    place.load(docker_archive(&[&reference.to_string()], &small())).unwrap();
+    fixture.load(docker_archive(&[&reference.to_string()], &small())).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let pushed = runtime.block_on(place.store.push(&reference, &registries, |_| {}))?;
-    let found = runtime.block_on(place.store.look_up(&reference, &registries)).unwrap();
+    let pushed = runtime.block_on(fixture.store.push(&reference, &registries, |_| {}))?;
+    let found = runtime.block_on(fixture.store.look_up(&reference, &registries)).unwrap();
     assert_eq!(found.digest, pushed.digest);
-    let pulled = pull_with(&Place::new(), &reference, &registries, |_| {})?;
+    let pulled = pull_with(&Fixture::new(), &reference, &registries, |_| {})?;
     assert_eq!(pulled.digest, pushed.digest);
     Ok(())
 }
@@ -52,16 +52,16 @@ fn an_upload_states_its_length_from_the_beginning() {
 fn a_placeholder_in_a_challenge_does_not_decide_what_a_token_is_for() {
     let registry = Registry::start();
     let push = Habits { scope: Some("repository%3Ax%3Apull%2Cpush"), ..Habits::default() };
-    registry.guard(Door::Bearer("Basic dTpw".into()));
+    registry.guard(Auth::Bearer("Basic dTpw".into()));
     registry.shelves.lock().unwrap().habits = push;
-    let (directory, place, reference) =
-        (tempfile::tempdir().unwrap(), Place::new(), registry.reference("x:1"));
+    let (directory, fixture, reference) =
+        (tempfile::tempdir().unwrap(), Fixture::new(), registry.reference("x:1"));
     let registries = settings(&registry, &directory);
-    place.load(docker_archive(&[&reference.to_string()], &small())).unwrap();
+    fixture.load(docker_archive(&[&reference.to_string()], &small())).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(place.store.push(&reference, &registries, |_| {})).unwrap();
+    runtime.block_on(fixture.store.push(&reference, &registries, |_| {})).unwrap();
     registry.shelves.lock().unwrap().habits.scope = Some("repository%3Ax%3Apull");
-    pull_with(&Place::new(), &reference, &registries, |_| {}).unwrap();
+    pull_with(&Fixture::new(), &reference, &registries, |_| {}).unwrap();
 }
 
 #[test]
@@ -83,14 +83,14 @@ fn a_token_server_may_redirect() {
 #[test]
 fn a_name_that_does_not_exist_is_not_only_a_matter_of_credentials() {
     let registry = Registry::start();
-    registry.guard(Door::Bearer("Basic dTpw".into()));
+    registry.guard(Auth::Bearer("Basic dTpw".into()));
     registry.shelves.lock().unwrap().habits.hides_names = true;
     let reference = registry.reference("ngnix:1");
-    let error = pull(&Place::new(), &reference).unwrap_err().to_string();
+    let error = pull(&Fixture::new(), &reference).unwrap_err().to_string();
     assert!(error.contains("the repository does not exist, or credentials are required: "), "{error}");
     assert!(error.contains("rswarm login"), "{error}");
     let directory = tempfile::tempdir().unwrap();
-    let error = pull_with(&Place::new(), &reference, &settings(&registry, &directory), |_| {}).unwrap_err();
+    let error = pull_with(&Fixture::new(), &reference, &settings(&registry, &directory), |_| {}).unwrap_err();
     assert!(error.to_string().contains("does not exist, or different credentials are required: "), "{error}");
 }
 
@@ -105,7 +105,7 @@ fn a_self_signed_certificate_is_its_own_authority_but_not_for_other_names_or_dat
         registry.offer("x", "1", &small());
         let directory = tempfile::tempdir().unwrap();
         let registries = settings(&registry, &directory);
-        let pulled = pull_with(&Place::new(), &registry.reference("x:1"), &registries, |_| {});
+        let pulled = pull_with(&Fixture::new(), &registry.reference("x:1"), &registries, |_| {});
         match why {
             None => drop(pulled.unwrap()),
             Some(why) => {
@@ -122,7 +122,7 @@ fn a_self_signed_certificate_is_its_own_authority_but_not_for_other_names_or_dat
     let path = registries.roots.pop_first().unwrap().1;
     registries.roots.insert(registry.address.to_string(), path);
     let error =
-        pull_with(&Place::new(), &registry.reference("x:1"), &registries, |_| {}).unwrap_err().to_string();
+        pull_with(&Fixture::new(), &registry.reference("x:1"), &registries, |_| {}).unwrap_err().to_string();
     assert!(error.contains("certificate"), "{error}");
 }
 
@@ -132,7 +132,7 @@ fn a_self_signed_certificate_may_be_among_those_of_the_machine() {
     // A process reads the system trust store only once, so the client runs in a separate process.
     if let Ok(host) = std::env::var(HOST) {
         let registries = Registries { secure: [host.clone()].into(), ..Registries::default() };
-        pull_with(&Place::new(), &format!("{host}/x:1").parse().unwrap(), &registries, |_| {}).unwrap();
+        pull_with(&Fixture::new(), &format!("{host}/x:1").parse().unwrap(), &registries, |_| {}).unwrap();
         return;
     }
     let registry = Registry::start_self_signed("127.0.0.1", 4000);
@@ -160,7 +160,7 @@ fn a_registry_that_wants_a_long_pause_is_not_asked_again_meanwhile() {
     registry.offer("x", "1", &small());
     registry.shelves.lock().unwrap().habits.retry_after = Some(3600);
     registry.spoil("/v2/x/manifests/1", &[Fault::Status(429)]);
-    let error = pull(&Place::new(), &registry.reference("x:1")).unwrap_err().to_string();
+    let error = pull(&Fixture::new(), &registry.reference("x:1")).unwrap_err().to_string();
     assert!(error.contains("429") && error.contains("after 3600 s"), "{error}");
     assert_eq!(registry.requests("/manifests/1").len(), 1);
 }

@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::image_kit::registry::{Door, Fault, Registry};
-use crate::image_kit::{Layer, Place, docker_archive, gzip, oci_archive, pull, pull_with, two_layers};
+use crate::image_kit::registry::{Auth, Fault, Registry};
+use crate::image_kit::{Fixture, Layer, docker_archive, gzip, oci_archive, pull, pull_with, two_layers};
 use rswarm_containers::image::{Digest, Error, Pushed, Reference, Registries};
 use serde_json::json;
 
@@ -40,10 +40,10 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
 
 #[test]
 fn a_registry_with_tokens_over_tls_is_understood() {
-    let (registry, place) = (Registry::start_tls(), Place::new());
+    let (registry, fixture) = (Registry::start_tls(), Fixture::new());
     let directory = tempfile::tempdir().unwrap();
     let (digest, _) = registry.offer("x", "1", &two_layers());
-    registry.guard(Door::Bearer("Basic dTpw".into()));
+    registry.guard(Auth::Bearer("Basic dTpw".into()));
     let reference = registry.reference("x:1");
 
     // A client that does not trust the registry's CA sends no request.
@@ -58,22 +58,22 @@ fn a_registry_with_tokens_over_tls_is_understood() {
         .into(),
         ..distrusting.clone()
     };
-    let error = pull_with(&place, &reference, &other, |_| {}).unwrap_err().to_string();
+    let error = pull_with(&fixture, &reference, &other, |_| {}).unwrap_err().to_string();
     assert!(error.contains("certificate"), "{error}");
 
-    let error = pull_with(&place, &reference, &distrusting, |_| {}).unwrap_err().to_string();
+    let error = pull_with(&fixture, &reference, &distrusting, |_| {}).unwrap_err().to_string();
     assert!(error.contains("incorrect username or password") && error.contains("rswarm login"), "{error}");
-    place.assert_empty("let in by nobody");
+    fixture.assert_empty("let in by nobody");
 
     let registries = Registries { credentials: Some(docker_config(&directory, &registry)), ..distrusting };
-    let image = pull_with(&place, &reference, &registries, |_| {}).unwrap();
+    let image = pull_with(&fixture, &reference, &registries, |_| {}).unwrap();
     assert_eq!(image.digest, digest);
-    let looked_up = block_on(place.store.look_up(&reference, &registries)).unwrap();
+    let looked_up = block_on(fixture.store.look_up(&reference, &registries)).unwrap();
     assert_eq!(looked_up.digest, digest);
     // Only the token server gets the password.
     let shelves = registry.shelves.lock().unwrap();
-    for (seen, shown) in shelves.seen.iter().zip(&shelves.shown) {
-        let password = shown.as_ref().is_some_and(|shown| shown.starts_with("Basic"));
+    for (seen, rendered) in shelves.seen.iter().zip(&shelves.shown) {
+        let password = rendered.as_ref().is_some_and(|rendered| rendered.starts_with("Basic"));
         assert!(!password || seen.contains("/token"), "{seen}");
     }
 }
@@ -84,7 +84,7 @@ fn a_login_is_checked_before_it_is_kept() {
     let directory = tempfile::tempdir().unwrap();
     registry.offer("x", "1", &small());
     let host = registry.address.to_string();
-    for door in [Door::Basic("Basic dTpw".into()), Door::Bearer("Basic dTpw".into())] {
+    for door in [Auth::Basic("Basic dTpw".into()), Auth::Bearer("Basic dTpw".into())] {
         registry.guard(door);
         let logins = directory.path().join("logins.json");
         let registries = Registries { logins: Some(logins.clone()), ..Registries::default() };
@@ -92,9 +92,9 @@ fn a_login_is_checked_before_it_is_kept() {
         assert!(error.contains("cannot log in") && error.contains("registry error: "), "{error}");
         assert!(!logins.exists());
         assert_eq!(block_on(registries.login(&format!("http://{host}/v2/"), "u", "p")).unwrap(), host);
-        pull_with(&Place::new(), &registry.reference("x:1"), &registries, |_| {}).unwrap();
+        pull_with(&Fixture::new(), &registry.reference("x:1"), &registries, |_| {}).unwrap();
         assert!(registries.logout(&host).unwrap().1);
-        pull_with(&Place::new(), &registry.reference("x:1"), &registries, |_| {}).unwrap_err();
+        pull_with(&Fixture::new(), &registry.reference("x:1"), &registries, |_| {}).unwrap_err();
         fs::remove_file(logins).unwrap();
     }
     let registries = Registries::default();
@@ -103,9 +103,9 @@ fn a_login_is_checked_before_it_is_kept() {
 
 #[test]
 fn credential_helpers_are_asked() {
-    let (registry, place) = (Registry::start(), Place::new());
+    let (registry, fixture) = (Registry::start(), Fixture::new());
     registry.offer("x", "1", &small());
-    registry.guard(Door::Basic("Basic dTpw".into()));
+    registry.guard(Auth::Basic("Basic dTpw".into()));
     let directory = tempfile::tempdir().unwrap();
     let helper = directory.path().join("docker-credential-vault");
     let host = registry.address.to_string();
@@ -139,16 +139,16 @@ fn credential_helpers_are_asked() {
         }
         return;
     }
-    let told = child.unwrap().into_string().unwrap();
-    let (host, config) = told.split_once(' ').unwrap();
+    let output = child.unwrap().into_string().unwrap();
+    let (host, config) = output.split_once(' ').unwrap();
     let registries = Registries { credentials: Some(config.into()), ..Registries::default() };
-    pull_with(&place, &format!("{host}/x:1").parse().unwrap(), &registries, |_| {}).unwrap();
+    pull_with(&fixture, &format!("{host}/x:1").parse().unwrap(), &registries, |_| {}).unwrap();
 }
 
 #[test]
 fn a_blob_that_breaks_off_again_and_again_arrives_by_parts() {
     for no_ranges in [false, true] {
-        let (registry, place) = (Registry::start(), Place::new());
+        let (registry, fixture) = (Registry::start(), Fixture::new());
         let (_, blobs) = registry.offer("x", "1", &two_layers());
         let path = format!("/v2/x/blobs/{}", blobs[0]);
         registry.shelves.lock().unwrap().no_ranges = no_ranges;
@@ -157,53 +157,53 @@ fn a_blob_that_breaks_off_again_and_again_arrives_by_parts() {
         let cuts: Vec<Fault> =
             (1..=6).map(|n| Fault::Cut(if no_ranges { n * 1000 } else { length / 10 })).collect();
         registry.spoil(&path, &cuts);
-        let pulled = pull(&place, &registry.reference("x:1"));
+        let pulled = pull(&fixture, &registry.reference("x:1"));
         let requests = registry.requests(&path);
         assert!(pulled.is_ok(), "{pulled:?} {requests:?}");
         assert_eq!(requests.len(), 7, "{requests:?}");
         if !no_ranges {
             assert!(requests[6].ends_with(&format!("bytes={}-", length / 10 * 6)), "{requests:?}");
         }
-        place.assert_tidy("pulled by parts");
+        fixture.assert_tidy("pulled by parts");
     }
 }
 
 #[test]
 fn a_registry_that_falls_silent_is_asked_again_and_one_that_stays_so_is_given_up() {
-    let (registry, place) = (Registry::start(), Place::new());
+    let (registry, fixture) = (Registry::start(), Fixture::new());
     let (_, blobs) = registry.offer("x", "1", &two_layers());
     let path = format!("/v2/x/blobs/{}", blobs[0]);
     let registries = Registries { idle_timeout: Duration::from_millis(300), ..Registries::default() };
     registry.spoil(&path, &[Fault::Stall(1000)]);
-    pull_with(&place, &registry.reference("x:1"), &registries, |_| {}).unwrap();
+    pull_with(&fixture, &registry.reference("x:1"), &registries, |_| {}).unwrap();
     assert!(registry.requests(&path)[1].ends_with("bytes=1000-"));
 
-    let place = Place::new();
+    let fixture = Fixture::new();
     registry.spoil(&path, &[Fault::Stall(0); 20]);
-    let error = pull_with(&place, &registry.reference("x:1"), &registries, |_| {}).unwrap_err().to_string();
+    let error = pull_with(&fixture, &registry.reference("x:1"), &registries, |_| {}).unwrap_err().to_string();
     assert!(error.contains("no data received for 0.3 s"), "{error}");
-    place.assert_empty("given up");
+    fixture.assert_empty("given up");
 }
 
 #[test]
 fn a_registry_that_is_overloaded_is_asked_again_and_a_refusal_is_final() {
-    let (registry, place) = (Registry::start(), Place::new());
+    let (registry, fixture) = (Registry::start(), Fixture::new());
     registry.offer("x", "1", &small());
     registry.spoil("/v2/x/manifests/1", &[Fault::Status(503), Fault::Status(429), Fault::Cut(10)]);
-    pull(&place, &registry.reference("x:1")).unwrap();
+    pull(&fixture, &registry.reference("x:1")).unwrap();
     assert_eq!(registry.requests("/manifests/1").len(), 4);
 
-    let (registry, place) = (Registry::start(), Place::new());
+    let (registry, fixture) = (Registry::start(), Fixture::new());
     registry.offer("x", "1", &small());
     registry.spoil("/v2/x/manifests/1", &[Fault::Status(403)]);
-    let error = pull(&place, &registry.reference("x:1")).unwrap_err().to_string();
+    let error = pull(&fixture, &registry.reference("x:1")).unwrap_err().to_string();
     assert!(error.contains("403") && error.contains("credentials"), "{error}");
     assert_eq!(registry.requests("/manifests/1").len(), 1);
 }
 
 #[test]
 fn a_manifest_is_refused_for_its_size_before_it_is_read() {
-    let (registry, place) = (Registry::start(), Place::new());
+    let (registry, fixture) = (Registry::start(), Fixture::new());
     let huge = vec![b' '; 5 << 20];
     let kind = "application/vnd.oci.image.manifest.v1+json".to_owned();
     registry.shelves.lock().unwrap().content.insert("/v2/x/manifests/1".into(), (kind, huge));
@@ -211,16 +211,16 @@ fn a_manifest_is_refused_for_its_size_before_it_is_read() {
     registry.spoil("/v2/x/manifests/1", &[Fault::Stall(10)]);
     let registries = Registries { idle_timeout: Duration::from_secs(20), ..Registries::default() };
     let began = Instant::now();
-    let error = pull_with(&place, &registry.reference("x:1"), &registries, |_| {}).unwrap_err().to_string();
+    let error = pull_with(&fixture, &registry.reference("x:1"), &registries, |_| {}).unwrap_err().to_string();
     assert!(error.contains("larger than") && began.elapsed() < Duration::from_secs(15), "{error}");
-    place.assert_empty("too large");
+    fixture.assert_empty("too large");
 }
 
 #[test]
 fn a_blob_may_lie_elsewhere_and_credentials_stay_at_home() {
-    let (registry, elsewhere, place) = (Registry::start(), Registry::start(), Place::new());
+    let (registry, elsewhere, fixture) = (Registry::start(), Registry::start(), Fixture::new());
     let (_, blobs) = registry.offer("x", "1", &two_layers());
-    registry.guard(Door::Basic("Basic dTpw".into()));
+    registry.guard(Auth::Basic("Basic dTpw".into()));
     let path = format!("/v2/x/blobs/{}", blobs[0]);
     let blob = registry.shelves.lock().unwrap().content[&path].clone();
     elsewhere.shelves.lock().unwrap().content.insert("/there".into(), blob);
@@ -230,13 +230,13 @@ fn a_blob_may_lie_elsewhere_and_credentials_stay_at_home() {
     let registries =
         Registries { credentials: Some(docker_config(&directory, &registry)), ..Registries::default() };
     elsewhere.spoil("/there", &[Fault::Cut(5000)]);
-    pull_with(&place, &registry.reference("x:1"), &registries, |_| {}).unwrap();
+    pull_with(&fixture, &registry.reference("x:1"), &registries, |_| {}).unwrap();
     assert_eq!(elsewhere.requests("/there"), ["GET /there", "GET /there bytes=5000-"]);
     assert_eq!(elsewhere.shelves.lock().unwrap().shown, [None, None]);
 
     // A path that redirects to itself.
     registry.shelves.lock().unwrap().moved.insert(path.clone(), path.clone());
-    let error = pull_with(&Place::new(), &registry.reference("x:1"), &registries, |_| {}).unwrap_err();
+    let error = pull_with(&Fixture::new(), &registry.reference("x:1"), &registries, |_| {}).unwrap_err();
     assert!(error.to_string().contains("refusing to follow a redirect"), "{error}");
 }
 
@@ -303,8 +303,8 @@ impl Drop for Real {
 fn debians_registry_takes_gives_and_guards() {
     let auth = "auth: {htpasswd: {realm: vault, path: DIRECTORY/htpasswd}}\n";
     let Some(real) = Real::start("debians_registry_takes_gives_and_guards", auth) else { return };
-    let (place, reference) = (Place::new(), real.reference("shop/web:1"));
-    let error = pull(&place, &reference).unwrap_err().to_string();
+    let (fixture, reference) = (Fixture::new(), real.reference("shop/web:1"));
+    let error = pull(&fixture, &reference).unwrap_err().to_string();
     assert!(error.contains("authentication required") && error.contains("rswarm login"), "{error}");
 
     let directory = tempfile::tempdir().unwrap();
@@ -312,17 +312,17 @@ fn debians_registry_takes_gives_and_guards() {
         Registries { logins: Some(directory.path().join("logins.json")), ..Registries::default() };
     block_on(registries.login(&real.host, "u", "wrong")).unwrap_err();
     block_on(registries.login(&real.host, "u", "p")).unwrap();
-    let error = pull_with(&place, &reference, &registries, |_| {}).unwrap_err().to_string();
+    let error = pull_with(&fixture, &reference, &registries, |_| {}).unwrap_err().to_string();
     assert!(error.contains("manifest unknown"), "{error}");
 
     let archive = docker_archive(&[&reference.to_string()], &two_layers());
-    let sent = place.load(archive).unwrap().remove(0).image;
-    let pushed = push(&place, &reference, &registries).unwrap();
+    let sent = fixture.load(archive).unwrap().remove(0).image;
+    let pushed = push(&fixture, &reference, &registries).unwrap();
     assert_eq!(pushed.digest, sent.digest);
-    let other = Place::new();
+    let other = Fixture::new();
     let got = pull_with(&other, &reference, &registries, |_| {}).unwrap();
     assert_eq!((got.digest, got.layers), (sent.digest.clone(), sent.layers));
-    let found = block_on(place.store.look_up(&reference, &registries)).unwrap();
+    let found = block_on(fixture.store.look_up(&reference, &registries)).unwrap();
     assert_eq!(found.digest, sent.digest);
     let platforms: Vec<String> = found.platforms.iter().map(ToString::to_string).collect();
     assert!(matches!(platforms.as_slice(), [one] if one.starts_with("linux/")), "{platforms:?}");
@@ -331,16 +331,16 @@ fn debians_registry_takes_gives_and_guards() {
 #[test]
 fn debians_registry_with_a_damaged_blob_is_found_out() {
     let Some(real) = Real::start("debians_registry_with_a_damaged_blob_is_found_out", "") else { return };
-    let (place, reference) = (Place::new(), real.reference("web:1"));
-    place.load(docker_archive(&[&reference.to_string()], &two_layers())).unwrap();
-    push(&place, &reference, &Registries::default()).unwrap();
+    let (fixture, reference) = (Fixture::new(), real.reference("web:1"));
+    fixture.load(docker_archive(&[&reference.to_string()], &two_layers())).unwrap();
+    push(&fixture, &reference, &Registries::default()).unwrap();
     let hex = Digest::of(&two_layers()[0]).hex().to_owned();
     let data = real.directory.path().join("data/docker/registry/v2/blobs/sha256");
     let path = data.join(&hex[..2]).join(&hex).join("data");
     let mut bytes = fs::read(&path).unwrap();
     bytes[1000] ^= 1;
     fs::write(&path, &bytes).unwrap();
-    let other = Place::new();
+    let other = Fixture::new();
     let error = pull(&other, &reference).unwrap_err().to_string();
     assert!(error.contains("digest mismatch"), "{error}");
     other.assert_empty("damaged");
@@ -355,52 +355,52 @@ fn debians_registry_with_a_damaged_blob_is_found_out() {
 
 // ---- pushing, and archives ----
 
-fn push(place: &Place, reference: &Reference, registries: &Registries) -> Result<Pushed, Error> {
-    block_on(place.store.push(reference, registries, |_| {}))
+fn push(fixture: &Fixture, reference: &Reference, registries: &Registries) -> Result<Pushed, Error> {
+    block_on(fixture.store.push(reference, registries, |_| {}))
 }
 
 #[test]
 fn blobs_that_the_registry_has_are_not_sent_again() {
-    let (registry, place) = (Registry::start(), Place::new());
-    registry.guard(Door::Bearer("Basic dTpw".into()));
+    let (registry, fixture) = (Registry::start(), Fixture::new());
+    registry.guard(Auth::Bearer("Basic dTpw".into()));
     let directory = tempfile::tempdir().unwrap();
     let registries =
         Registries { credentials: Some(docker_config(&directory, &registry)), ..Registries::default() };
     let (first, second) = (registry.reference("x:1"), registry.reference("x:2"));
     let [big, small] = two_layers();
-    place.load(docker_archive(&[&first.to_string()], std::slice::from_ref(&big))).unwrap();
-    place.load(docker_archive(&[&second.to_string()], &[big, small])).unwrap();
+    fixture.load(docker_archive(&[&first.to_string()], std::slice::from_ref(&big))).unwrap();
+    fixture.load(docker_archive(&[&second.to_string()], &[big, small])).unwrap();
     registry.spoil("/v2/x/blobs/uploads/", &[Fault::Status(500)]);
-    push(&place, &first, &registries).unwrap();
+    push(&fixture, &first, &registries).unwrap();
     let sent = |registry: &Registry| registry.requests("PUT /v2/x/blobs").len();
     assert_eq!(sent(&registry), 2, "a layer and a configuration");
-    let pushed = push(&place, &second, &registries).unwrap();
+    let pushed = push(&fixture, &second, &registries).unwrap();
     assert_eq!(sent(&registry), 4, "the other layer and the other configuration");
-    let other = Place::new();
+    let other = Fixture::new();
     let image = pull_with(&other, &second, &registries, |_| {}).unwrap();
     assert_eq!(image.digest, pushed.digest);
-    let known = place.store.resolve(&second.to_string()).unwrap().repo_digests;
+    let known = fixture.store.resolve(&second.to_string()).unwrap().repo_digests;
     assert_eq!(known, [second.by_digest(pushed.digest)], "now it has a digest there");
 
-    assert!(matches!(push(&place, &registry.reference("y:1"), &registries), Err(Error::NotFound(_))));
-    registry.guard(Door::Basic("another".into()));
-    let error = push(&place, &first, &registries).unwrap_err().to_string();
+    assert!(matches!(push(&fixture, &registry.reference("y:1"), &registries), Err(Error::NotFound(_))));
+    registry.guard(Auth::Basic("another".into()));
+    let error = push(&fixture, &first, &registries).unwrap_err().to_string();
     assert!(error.contains("cannot push `") && error.contains("authentication required"), "{error}");
-    let error = push(&place, &"rswarm/demo".parse().unwrap(), &registries).unwrap_err().to_string();
+    let error = push(&fixture, &"rswarm/demo".parse().unwrap(), &registries).unwrap_err().to_string();
     assert!(error.contains("on every node"), "{error}");
 }
 
 #[test]
 fn a_saved_image_is_the_same_when_it_is_loaded() {
-    let place = Place::new();
+    let fixture = Fixture::new();
     let archive = oci_archive("shop/web:1", &two_layers(), gzip);
-    let image = place.load(archive).unwrap().remove(0).image;
-    place.store.tag(&image, &"shop/web:2".parse().unwrap()).unwrap();
-    place.load(docker_archive(&["db:1"], &two_layers()[1..])).unwrap();
+    let image = fixture.load(archive).unwrap().remove(0).image;
+    fixture.store.tag(&image, &"shop/web:2".parse().unwrap()).unwrap();
+    fixture.load(docker_archive(&["db:1"], &two_layers()[1..])).unwrap();
     let save = |names: &[&str]| {
         let mut bytes = Vec::new();
         let names: Vec<String> = names.iter().map(ToString::to_string).collect();
-        place.store.save(&names, &mut bytes).map(|()| bytes)
+        fixture.store.save(&names, &mut bytes).map(|()| bytes)
     };
     let bytes = save(&["shop/web:1", "shop/web:2", "db:1"]).unwrap();
     assert_eq!(
@@ -408,7 +408,7 @@ fn a_saved_image_is_the_same_when_it_is_loaded() {
         save(&["db:1", "shop/web:2", "shop/web:1"]).unwrap(),
         "it depends on what is in it alone"
     );
-    let other = Place::new();
+    let other = Fixture::new();
     let loaded = other.load(bytes).unwrap();
     assert_eq!(loaded.len(), 2);
     let same = other.store.resolve("shop/web:2").unwrap();
@@ -419,7 +419,7 @@ fn a_saved_image_is_the_same_when_it_is_loaded() {
     assert!(nameless[0].references.is_empty());
     assert!(matches!(save(&["nosuch"]), Err(Error::NotFound(_))));
     let blob =
-        place.directory.path().join("store/blobs/sha256").join(Digest::of(&gzip(&two_layers()[0])).hex());
+        fixture.directory.path().join("store/blobs/sha256").join(Digest::of(&gzip(&two_layers()[0])).hex());
     let mut bytes = fs::read(&blob).unwrap();
     bytes[100] ^= 1;
     fs::write(&blob, bytes).unwrap();
@@ -436,16 +436,16 @@ fn archives_are_exchanged_with_skopeo() {
     }
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).display().to_string();
-    let place = Place::new();
-    let image = place.load(oci_archive("shop/web:1", &two_layers(), gzip)).unwrap().remove(0).image;
+    let fixture = Fixture::new();
+    let image = fixture.load(oci_archive("shop/web:1", &two_layers(), gzip)).unwrap().remove(0).image;
     let mut out = fs::File::create(path("ours.tar")).unwrap();
-    place.store.save(&["shop/web:1".to_owned()], &mut out).unwrap();
+    fixture.store.save(&["shop/web:1".to_owned()], &mut out).unwrap();
     for (kind, name) in [("docker-archive", "d.tar"), ("oci-archive", "o.tar")] {
         let from = format!("{kind}:{}", path("ours.tar"));
         let to = format!("{kind}:{}:shop/web:7", path(name));
         let copied = skopeo(&["--insecure-policy", "copy", "-q", &from, &to]).unwrap();
         assert!(copied.status.success(), "{kind}: {}", String::from_utf8_lossy(&copied.stderr));
-        let other = Place::new();
+        let other = Fixture::new();
         let loaded = other.load(fs::read(path(name)).unwrap()).unwrap();
         assert_eq!(loaded[0].image.layers, image.layers, "{kind}");
         assert!(other.store.resolve("shop/web:7").is_ok(), "{kind}: {:?}", loaded[0].references);
@@ -454,18 +454,18 @@ fn archives_are_exchanged_with_skopeo() {
 
 #[test]
 fn only_unwanted_images_are_pruned() {
-    let place = Place::new();
-    place.load(docker_archive(&["a:1"], &two_layers()[..1])).unwrap();
-    place.load(docker_archive(&["b:1"], &two_layers()[1..])).unwrap();
-    let image = place.store.resolve("b:1").unwrap();
-    let pruned = place.store.prune_if(true, |image, config| {
+    let fixture = Fixture::new();
+    fixture.load(docker_archive(&["a:1"], &two_layers()[..1])).unwrap();
+    fixture.load(docker_archive(&["b:1"], &two_layers()[1..])).unwrap();
+    let image = fixture.store.resolve("b:1").unwrap();
+    let pruned = fixture.store.prune_if(true, |image, config| {
         config.labels.contains_key("l") && image.references[0].familiar() == "a:1"
     });
     let pruned = pruned.unwrap();
     assert_eq!(pruned.images.len(), 1);
     assert!(pruned.swept.bytes > 1_600_000, "{pruned:?}");
-    assert_eq!(place.store.list().unwrap(), [image]);
-    let details = place.store.details("b:1").unwrap();
+    assert_eq!(fixture.store.list().unwrap(), [image]);
+    let details = fixture.store.details("b:1").unwrap();
     assert_eq!(details.layers[0].size, two_layers()[1].len() as u64);
 }
 
@@ -477,8 +477,8 @@ fn a_name_is_looked_up_at_mirrors_first_and_a_silent_one_is_left_alone() {
     let mirrors = vec![mute.local_addr().unwrap().to_string(), mirror.address.to_string()];
     let mirrors = [(registry.address.to_string(), mirrors)].into();
     let registries = Registries { mirrors, ..Registries::default() };
-    let place = Place::new();
-    let look_up = || block_on(place.store.look_up(&reference, &registries));
+    let fixture = Fixture::new();
+    let look_up = || block_on(fixture.store.look_up(&reference, &registries));
     assert_eq!(look_up().unwrap().host, registry.address.to_string(), "the mirror does not have it");
     assert_eq!(mirror.requests("/manifests/1").len(), 1);
     let begun = Instant::now();
@@ -487,7 +487,7 @@ fn a_name_is_looked_up_at_mirrors_first_and_a_silent_one_is_left_alone() {
     let (newer, _) = mirror.offer("x", "1", &two_layers());
     assert_eq!(look_up().unwrap().digest, newer);
 
-    let error = block_on(place.store.look_up(&registry.reference("x:2"), &registries)).unwrap_err();
+    let error = block_on(fixture.store.look_up(&registry.reference("x:2"), &registries)).unwrap_err();
     assert!(error.lacks && error.to_string().contains("the registry has no such image"), "{error}");
 }
 
@@ -509,7 +509,7 @@ fn a_registry_that_expects_tls_is_recognised_by_the_words_of_its_web_server() {
             }
         });
         // A registry on loopback is accessed over plain HTTP.
-        let error = pull_with(&Place::new(), &reference, &Registries::default(), |_| {}).unwrap_err();
+        let error = pull_with(&Fixture::new(), &reference, &Registries::default(), |_| {}).unwrap_err();
         assert!(error.to_string().contains("requires TLS"), "{error}");
     }
 }
@@ -532,7 +532,7 @@ fn a_registry_without_tls_is_distinguished_from_a_broken_one() {
     fs::write(&root, Registry::start_tls().root.unwrap()).unwrap();
     let registries = Registries { roots: [(host.clone(), root)].into(), ..Registries::default() };
     let reference = format!("{host}/x:1").parse().unwrap();
-    let error = pull_with(&Place::new(), &reference, &registries, |_| {}).unwrap_err().to_string();
-    let cure = format!("insecure-registries = [\"{host}\"]");
-    assert!(error.contains("does not use TLS") && error.contains(&cure), "{error}");
+    let error = pull_with(&Fixture::new(), &reference, &registries, |_| {}).unwrap_err().to_string();
+    let remedy = format!("insecure-registries = [\"{host}\"]");
+    assert!(error.contains("does not use TLS") && error.contains(&remedy), "{error}");
 }

@@ -6,9 +6,9 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _}
 use std::path::Path;
 use std::sync::Mutex;
 
-use crate::image_kit::registry::{Door, Fault, Registry};
+use crate::image_kit::registry::{Auth, Fault, Registry};
 use crate::image_kit::{
-    Layer, Place, config_of, docker_archive, gzip, oci_archive, oci_blobs, pull, pull_with, tarball,
+    Fixture, Layer, config_of, docker_archive, gzip, oci_archive, oci_blobs, pull, pull_with, tarball,
     this_architecture, two_layers,
 };
 use rswarm_containers::image::{Digest, Error, Limits, Progress, Reference, Registries, Store, is_builtin};
@@ -141,15 +141,15 @@ fn hostile_layers_are_refused_and_leave_nothing() {
     ];
     assert!(cases.len() >= 40);
     for (what, layer, why) in cases {
-        let place = Place::new();
+        let fixture = Fixture::new();
         let layer = if what == "a file cut off" { layer.0 } else { layer.end() };
-        match place.load(docker_archive(&["x"], &[layer])) {
-            Err(Error::Refused { what: _, why: said }) => {
-                assert!(said.to_lowercase().contains(&why.to_lowercase()), "{what}: {said}");
+        match fixture.load(docker_archive(&["x"], &[layer])) {
+            Err(Error::Refused { what: _, why: output }) => {
+                assert!(output.to_lowercase().contains(&why.to_lowercase()), "{what}: {output}");
             }
             other => panic!("{what}: {other:?}"),
         }
-        place.assert_empty(what);
+        fixture.assert_empty(what);
     }
 }
 
@@ -158,7 +158,7 @@ fn wicked_but_harmless_layers_stay_inside() {
     if !is_root("wicked_but_harmless_layers_stay_inside") {
         return;
     }
-    let place = Place::new();
+    let fixture = Fixture::new();
     let layer = Layer::new()
         .file("/canary", "absolute")
         .symlink("escape", "../../../../../../..")
@@ -185,8 +185,8 @@ fn wicked_but_harmless_layers_stay_inside() {
         .device(EntryType::Char, "etc/whiteout", 0, 0)
         .file(".wh..wh.plnk/1", "aufs")
         .end();
-    place.load(docker_archive(&["x"], &[layer])).unwrap();
-    let root = place.top_layer("x");
+    fixture.load(docker_archive(&["x"], &[layer])).unwrap();
+    let root = fixture.top_layer("x");
     for (path, text) in [
         ("canary", "absolute"),
         ("through", "contained"),
@@ -207,7 +207,7 @@ fn wicked_but_harmless_layers_stay_inside() {
     for left_out in ["dev/sda", "etc/sda", "etc/mem", "etc/whiteout", ".wh..wh.plnk"] {
         assert!(fs::symlink_metadata(root.join(left_out)).is_err(), "{left_out}");
     }
-    place.assert_tidy("harmless");
+    fixture.assert_tidy("harmless");
 }
 
 #[test]
@@ -223,16 +223,16 @@ fn bombs_meet_their_bounds() {
         ("a claim", Layer::new().sized(EntryType::Regular, "f", 1 << 40, b"").end(), "1048576 bytes"),
     ];
     for (what, layer, why) in cases {
-        let place = Place::with(small);
+        let fixture = Fixture::with(small);
         // Compressed, each layer is far below the limit for transferred bytes.
-        let error = place.load(oci_archive("x", &[layer], gzip)).unwrap_err().to_string();
+        let error = fixture.load(oci_archive("x", &[layer], gzip)).unwrap_err().to_string();
         assert!(error.contains(why), "{what}: {error}");
-        place.assert_empty(what);
+        fixture.assert_empty(what);
     }
-    let place = Place::with(small);
-    let error = place.load(docker_archive(&["x"], &[vec![1; 2 << 20]])).unwrap_err().to_string();
+    let fixture = Fixture::with(small);
+    let error = fixture.load(docker_archive(&["x"], &[vec![1; 2 << 20]])).unwrap_err().to_string();
     assert!(error.contains("larger than 1048576 bytes"), "{error}");
-    place.assert_empty("blob");
+    fixture.assert_empty("blob");
 }
 
 #[test]
@@ -240,8 +240,8 @@ fn owners_modes_times_and_attributes_are_kept() {
     if !is_root("owners_modes_times_and_attributes_are_kept") {
         return;
     }
-    let place = Place::new();
-    if place.store.userxattr() {
+    let fixture = Fixture::new();
+    if fixture.store.userxattr() {
         eprintln!("skipped: this user namespace does not have the owners that the test sets");
         return;
     }
@@ -261,8 +261,8 @@ fn owners_modes_times_and_attributes_are_kept() {
         .file("noted", "")
         .push(Layer::header(EntryType::Fifo, "pipe", 0o620), b"")
         .end();
-    place.load(docker_archive(&["x"], &[layer])).unwrap();
-    let root = place.top_layer("x");
+    fixture.load(docker_archive(&["x"], &[layer])).unwrap();
+    let root = fixture.top_layer("x");
     let look = |path: &str| fs::symlink_metadata(root.join(path)).unwrap();
     let setuid = look("setuid");
     assert_eq!((setuid.mode() & 0o7777, setuid.uid(), setuid.gid()), (0o4755, 12, 3_000_000_000));
@@ -284,7 +284,7 @@ fn whiteouts_become_overlayfs_marks() {
     if !is_root("whiteouts_become_overlayfs_marks") {
         return;
     }
-    let place = Place::new();
+    let fixture = Fixture::new();
     let layer = Layer::new()
         .file("etc/.wh.gone", "")
         .file("a", "a")
@@ -300,8 +300,8 @@ fn whiteouts_become_overlayfs_marks() {
         .file(".wh.dir", "")
         .file("dir/mine", "x")
         .end();
-    place.load(docker_archive(&["x"], &[layer])).unwrap();
-    let root = place.top_layer("x");
+    fixture.load(docker_archive(&["x"], &[layer])).unwrap();
+    let root = fixture.top_layer("x");
     for path in ["etc/gone", "linked"] {
         assert!(is_whiteout(&root.join(path)), "{path}");
     }
@@ -320,7 +320,7 @@ fn overlayfs_shows_the_merged_layers() {
     if !is_root("overlayfs_shows_the_merged_layers") {
         return;
     }
-    let place = Place::new();
+    let fixture = Fixture::new();
     let lower = Layer::new()
         .file("usr/lib/libc", "old")
         .symlink("lib", "usr/lib")
@@ -340,14 +340,14 @@ fn overlayfs_shows_the_merged_layers() {
         .end();
     // Overlayfs must accept a layer that appears twice.
     let empty = Layer::new().end();
-    place.load(docker_archive(&["x"], &[empty.clone(), lower, empty, upper])).unwrap();
-    let lowers = place.store.layers(&place.store.resolve("x").unwrap()).unwrap();
-    let target = place.directory.path().join("mnt");
+    fixture.load(docker_archive(&["x"], &[empty.clone(), lower, empty, upper])).unwrap();
+    let lowers = fixture.store.layers(&fixture.store.resolve("x").unwrap()).unwrap();
+    let target = fixture.directory.path().join("mnt");
     fs::create_dir(&target).unwrap();
 
     let lowerdir: Vec<String> = lowers.iter().map(|path| path.display().to_string()).collect();
     let merged = target.clone();
-    let userxattr = if place.store.userxattr() { ",userxattr" } else { "" };
+    let userxattr = if fixture.store.userxattr() { ",userxattr" } else { "" };
     let options = format!("lowerdir={}{userxattr}", lowerdir.join(":"));
     // The mount namespace belongs to this thread, so the mount disappears when the thread exits.
     let looked = std::thread::spawn(move || {
@@ -370,17 +370,17 @@ fn an_opaque_root_hides_all_layers_below() {
     if !is_root("an_opaque_root_hides_all_layers_below") {
         return;
     }
-    let place = Place::new();
+    let fixture = Fixture::new();
     let layers =
         [Layer::new().file("a", "").end(), Layer::new().file(".wh..wh..opq", "").file("b", "").end()];
-    let loaded = place.load(docker_archive(&["x"], &layers)).unwrap();
+    let loaded = fixture.load(docker_archive(&["x"], &layers)).unwrap();
     assert_eq!(loaded[0].image.layers.len(), 2);
-    assert_eq!(place.store.layers(&loaded[0].image).unwrap().len(), 1);
+    assert_eq!(fixture.store.layers(&loaded[0].image).unwrap().len(), 1);
 }
 
 #[test]
 fn a_tree_deeper_than_open_files_allow_is_removed_again() {
-    let place = Place::new();
+    let fixture = Fixture::new();
     let step = "d/".repeat(500);
     let mut layer = Layer::new();
     // Each link starts where the last one ended, so the tree is far deeper than the longest path.
@@ -390,10 +390,10 @@ fn a_tree_deeper_than_open_files_allow_is_removed_again() {
         layer =
             layer.pax("linkpath", format!("{base}{step}").as_bytes()).symlink(&format!("l{}", i + 1), "x");
     }
-    let loaded = place.load(docker_archive(&["x"], &[layer.end()])).unwrap();
+    let loaded = fixture.load(docker_archive(&["x"], &[layer.end()])).unwrap();
     assert_eq!(loaded.len(), 1);
-    place.store.remove("x", false).unwrap();
-    place.assert_empty("deep");
+    fixture.store.remove("x", false).unwrap();
+    fixture.assert_empty("deep");
 }
 
 // ---- archives ----
@@ -413,26 +413,26 @@ fn archives_of_both_kinds_load_and_say_the_same() {
         ("oci with zstd layers", oci_archive("shop/web:1", &layers, zstd)),
     ];
     for (what, archive) in archives {
-        let place = Place::new();
-        let loaded = place.load(archive).unwrap();
+        let fixture = Fixture::new();
+        let loaded = fixture.load(archive).unwrap();
         assert_eq!(loaded[0].references[0].familiar(), "shop/web:1", "{what}");
-        let image = place.store.resolve("shop/web:1").unwrap();
+        let image = fixture.store.resolve("shop/web:1").unwrap();
         assert_eq!(image, loaded[0].image, "{what}");
         assert_eq!(image.layers, layers.iter().map(|layer| Digest::of(layer)).collect::<Vec<_>>(), "{what}");
         assert_eq!(image.created.as_deref(), Some("2024-01-01T00:00:00Z"));
-        let config = place.store.config(&image).unwrap();
+        let config = fixture.store.config(&image).unwrap();
         assert_eq!(
             (&config.entrypoint[..], &config.cmd[..]),
             (&["/bin/x".to_owned()][..], &["y".to_owned()][..])
         );
         assert_eq!((&*config.user, &*config.working_dir, &*config.stop_signal), ("7:8", "/w", "SIGQUIT"));
         assert_eq!((&config.exposed_ports[..], &*config.labels["l"]), (&["80/tcp".to_owned()][..], "m"));
-        let directories = place.store.layers(&image).unwrap();
+        let directories = fixture.store.layers(&image).unwrap();
         assert!(
             directories[0].join("b").exists() && directories[1].join("a").exists(),
             "{what}: topmost first"
         );
-        place.assert_tidy(what);
+        fixture.assert_tidy(what);
     }
 }
 
@@ -448,14 +448,14 @@ fn an_archive_may_come_through_a_pipe_and_share_layers_by_links() {
         .symlink("two/layer.tar", "../one/layer.tar")
         .mode("manifest.json", manifest.to_string().as_bytes(), 0o644)
         .end();
-    let place = Place::new();
+    let fixture = Fixture::new();
     let (reader, mut writer) = io::pipe().unwrap();
     let writing =
         std::thread::spawn(move || archive.chunks(777).try_for_each(|chunk| writer.write_all(chunk)));
-    place.store.load(reader).unwrap();
+    fixture.store.load(reader).unwrap();
     writing.join().unwrap().unwrap();
     assert_eq!(
-        place.store.layers(&place.store.resolve("x:1").unwrap()).unwrap().len(),
+        fixture.store.layers(&fixture.store.resolve("x:1").unwrap()).unwrap().len(),
         1,
         "the layer appears once"
     );
@@ -518,11 +518,11 @@ fn corrupt_archives_give_one_clear_error_and_leave_nothing() {
         ),
     ];
     for (what, archive, why) in cases {
-        let place = Place::new();
-        let error = place.load(archive).unwrap_err().to_string();
+        let fixture = Fixture::new();
+        let error = fixture.load(archive).unwrap_err().to_string();
         assert!(error.contains(why), "{what}: {error}");
         assert!(!error.contains('\n'), "{what}: {error}");
-        place.assert_empty(what);
+        fixture.assert_empty(what);
     }
 }
 
@@ -536,10 +536,10 @@ fn a_blob_that_is_not_its_digest_is_refused() {
         let at = archive.windows(name.len()).position(|window| window == name.as_bytes()).unwrap() + 512;
         let mut archive = archive;
         archive[at] ^= 1;
-        let place = Place::new();
-        let error = place.load(archive).unwrap_err().to_string();
+        let fixture = Fixture::new();
+        let error = fixture.load(archive).unwrap_err().to_string();
         assert!(error.contains(victim.as_str()) && error.contains("digest mismatch"), "{error}");
-        place.assert_empty(&name);
+        fixture.assert_empty(&name);
     }
 }
 
@@ -550,11 +550,11 @@ fn a_layer_cut_off_inside_a_valid_blob_is_refused() {
     for (what, compress) in
         [("gzip", cut as fn(&[u8]) -> Vec<u8>), ("zstd", |b| zstd::encode_all(b, 1).unwrap()[..20].to_vec())]
     {
-        let place = Place::new();
+        let fixture = Fixture::new();
         let error =
-            place.load(oci_archive("x", std::slice::from_ref(&layer), compress)).unwrap_err().to_string();
+            fixture.load(oci_archive("x", std::slice::from_ref(&layer), compress)).unwrap_err().to_string();
         assert!(error.contains("unexpected end of data") || error.contains("incomplete"), "{what}: {error}");
-        place.assert_empty(what);
+        fixture.assert_empty(what);
     }
 }
 
@@ -614,10 +614,10 @@ fn damage_anywhere_neither_panics_nor_leaves_anything() {
                 layer[start + 148..start + 156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
             }
         }
-        let place = Place::new();
-        match place.load(docker_archive(&["x"], &[layer])) {
-            Ok(_) => place.assert_tidy("damaged"),
-            Err(_) => place.assert_empty("damaged"),
+        let fixture = Fixture::new();
+        match fixture.load(docker_archive(&["x"], &[layer])) {
+            Ok(_) => fixture.assert_tidy("damaged"),
+            Err(_) => fixture.assert_empty("damaged"),
         }
     });
 }
@@ -626,8 +626,8 @@ fn damage_anywhere_neither_panics_nor_leaves_anything() {
 
 #[test]
 fn images_are_found_by_name_id_and_digest_and_removed_with_their_last_name() {
-    let place = Place::new();
-    let (one, two) = (place.image(&["x:1", "x:2"], "1"), place.image(&["y"], "2"));
+    let fixture = Fixture::new();
+    let (one, two) = (fixture.image(&["x:1", "x:2"], "1"), fixture.image(&["y"], "2"));
     for name in [
         "x:1",
         "docker.io/library/x:2",
@@ -636,88 +636,88 @@ fn images_are_found_by_name_id_and_digest_and_removed_with_their_last_name() {
         one.id.short(),
         one.digest.short(),
     ] {
-        assert_eq!(place.store.resolve(name).unwrap().digest, one.digest, "{name}");
+        assert_eq!(fixture.store.resolve(name).unwrap().digest, one.digest, "{name}");
     }
-    assert_eq!(place.store.resolve(&format!("x@{}", one.digest)).unwrap().digest, one.digest);
-    assert!(matches!(place.store.resolve(&format!("z@{}", one.digest)), Err(Error::NotFound(_))));
-    assert!(matches!(place.store.resolve("x:3"), Err(Error::NotFound(_))));
-    assert!(matches!(place.store.resolve("X:3"), Err(Error::Reference(_))));
-    assert_eq!(place.store.list().unwrap().len(), 2);
+    assert_eq!(fixture.store.resolve(&format!("x@{}", one.digest)).unwrap().digest, one.digest);
+    assert!(matches!(fixture.store.resolve(&format!("z@{}", one.digest)), Err(Error::NotFound(_))));
+    assert!(matches!(fixture.store.resolve("x:3"), Err(Error::NotFound(_))));
+    assert!(matches!(fixture.store.resolve("X:3"), Err(Error::Reference(_))));
+    assert_eq!(fixture.store.list().unwrap().len(), 2);
 
-    place.store.remove("x:1", false).unwrap();
-    assert_eq!(place.store.resolve("x:2").unwrap().references.len(), 1);
-    place.store.remove("x:2", false).unwrap();
-    assert!(matches!(place.store.resolve(one.digest.as_str()), Err(Error::NotFound(_))));
-    assert!(matches!(place.store.remove("x:2", false), Err(Error::NotFound(_))));
-    place.store.remove(two.digest.as_str(), false).unwrap();
-    place.assert_empty("all removed");
+    fixture.store.remove("x:1", false).unwrap();
+    assert_eq!(fixture.store.resolve("x:2").unwrap().references.len(), 1);
+    fixture.store.remove("x:2", false).unwrap();
+    assert!(matches!(fixture.store.resolve(one.digest.as_str()), Err(Error::NotFound(_))));
+    assert!(matches!(fixture.store.remove("x:2", false), Err(Error::NotFound(_))));
+    fixture.store.remove(two.digest.as_str(), false).unwrap();
+    fixture.assert_empty("all removed");
 }
 
 #[test]
 fn a_name_moves_to_the_newest_image_and_prune_takes_the_rest() {
-    let place = Place::new();
-    let (old, new) = (place.image(&["x"], "1"), place.image(&["x"], "2"));
-    assert_eq!(place.store.resolve("x").unwrap().digest, new.digest);
-    assert!(place.store.resolve(old.digest.as_str()).unwrap().references.is_empty());
-    assert_eq!(place.store.prune(false).unwrap().swept.layers, 1);
-    assert_eq!(place.store.list().unwrap().len(), 1);
-    place.store.lease("task", &new).unwrap();
-    assert_eq!(place.store.prune(true).unwrap().swept.layers, 0, "it is used");
-    place.store.release("task").unwrap();
-    assert_eq!(place.store.prune(true).unwrap().swept.layers, 1);
-    place.assert_empty("pruned");
+    let fixture = Fixture::new();
+    let (old, new) = (fixture.image(&["x"], "1"), fixture.image(&["x"], "2"));
+    assert_eq!(fixture.store.resolve("x").unwrap().digest, new.digest);
+    assert!(fixture.store.resolve(old.digest.as_str()).unwrap().references.is_empty());
+    assert_eq!(fixture.store.prune(false).unwrap().swept.layers, 1);
+    assert_eq!(fixture.store.list().unwrap().len(), 1);
+    fixture.store.lease("task", &new).unwrap();
+    assert_eq!(fixture.store.prune(true).unwrap().swept.layers, 0, "it is used");
+    fixture.store.release("task").unwrap();
+    assert_eq!(fixture.store.prune(true).unwrap().swept.layers, 1);
+    fixture.assert_empty("pruned");
 }
 
 #[test]
 fn a_lease_keeps_an_image_until_it_is_released() {
-    let place = Place::new();
-    let image = place.image(&["x"], "1");
-    place.store.lease("task-1", &image).unwrap();
-    match place.store.remove("x", false) {
+    let fixture = Fixture::new();
+    let image = fixture.image(&["x"], "1");
+    fixture.store.lease("task-1", &image).unwrap();
+    match fixture.store.remove("x", false) {
         Err(Error::InUse { holders, .. }) => assert_eq!(holders, "task-1"),
         other => panic!("{other:?}"),
     }
-    place.store.remove("x", true).unwrap();
-    assert!(matches!(place.store.resolve("x"), Err(Error::NotFound(_))));
-    assert!(place.store.layers(&image).unwrap()[0].join("a").exists(), "a container still runs on it");
+    fixture.store.remove("x", true).unwrap();
+    assert!(matches!(fixture.store.resolve("x"), Err(Error::NotFound(_))));
+    assert!(fixture.store.layers(&image).unwrap()[0].join("a").exists(), "a container still runs on it");
 
     // The lease is on disk, so another process sees it.
-    let again = Store::open(place.directory.path().join("store")).unwrap();
+    let again = Store::open(fixture.directory.path().join("store")).unwrap();
     assert_eq!(again.leases().unwrap().len(), 1);
     again.release("task-1").unwrap();
     again.release("task-1").unwrap();
-    place.assert_empty("released");
-    assert!(matches!(place.store.lease("task-2", &image), Err(Error::NotFound(_))));
-    assert!(place.store.lease("../evil", &image).is_err());
+    fixture.assert_empty("released");
+    assert!(matches!(fixture.store.lease("task-2", &image), Err(Error::NotFound(_))));
+    assert!(fixture.store.lease("../evil", &image).is_err());
 }
 
 #[test]
 fn leftovers_of_a_crash_are_cleared_at_the_next_start() {
-    let place = Place::new();
-    let tmp = place.directory.path().join("store/tmp/half/fs/deep");
+    let fixture = Fixture::new();
+    let tmp = fixture.directory.path().join("store/tmp/half/fs/deep");
     fs::create_dir_all(&tmp).unwrap();
     fs::write(tmp.join("f"), "x").unwrap();
-    Store::open(place.directory.path().join("store")).unwrap();
-    place.assert_empty("reopened");
+    Store::open(fixture.directory.path().join("store")).unwrap();
+    fixture.assert_empty("reopened");
 }
 
 #[test]
 fn a_damaged_index_is_reported_with_the_cure() {
-    let place = Place::new();
-    fs::write(place.directory.path().join("store/index.json"), "{").unwrap();
-    let error = Store::open(place.directory.path().join("store")).err().unwrap().to_string();
+    let fixture = Fixture::new();
+    fs::write(fixture.directory.path().join("store/index.json"), "{").unwrap();
+    let error = Store::open(fixture.directory.path().join("store")).err().unwrap().to_string();
     assert!(error.contains("index.json") && error.contains("remove the image directory"), "{error}");
 }
 
 #[test]
 fn images_may_be_loaded_and_removed_concurrently() {
-    let place = Place::new();
+    let fixture = Fixture::new();
     let archives: Vec<Vec<u8>> = (0..4)
         .map(|i| docker_archive(&[&format!("x:{i}")], &[Layer::new().file("shared", "").end()]))
         .collect();
     std::thread::scope(|scope| {
         for (i, archive) in archives.iter().enumerate() {
-            let store = place.store.clone();
+            let store = fixture.store.clone();
             scope.spawn(move || {
                 for _ in 0..5 {
                     store.load(Cursor::new(archive.clone())).unwrap();
@@ -731,23 +731,24 @@ fn images_may_be_loaded_and_removed_concurrently() {
             });
         }
     });
-    place.store.prune(false).unwrap();
-    place.assert_empty("all removed");
+    fixture.store.prune(false).unwrap();
+    fixture.assert_empty("all removed");
 }
 
 // ---- pulling ----
 
 #[test]
 fn an_image_is_pulled_once_and_pinned() {
-    let (registry, place) = (Registry::start(), Place::new());
+    let (registry, fixture) = (Registry::start(), Fixture::new());
     let (digest, blobs) = registry.offer("shop/web", "1", &two_layers());
     let seen = Mutex::new(Vec::new());
     let reference = registry.reference("shop/web:1");
-    let image = pull_with(&place, &reference, &Registries::default(), |step| seen.lock().unwrap().push(step))
-        .unwrap();
+    let image =
+        pull_with(&fixture, &reference, &Registries::default(), |step| seen.lock().unwrap().push(step))
+            .unwrap();
     assert_eq!((&image.digest, &image.references[..]), (&digest, &[reference.clone()][..]));
     assert_eq!(image.repo_digests, [reference.by_digest(digest.clone())]);
-    assert!(place.store.layers(&image).unwrap()[1].join("big").exists());
+    assert!(fixture.store.layers(&image).unwrap()[1].join("big").exists());
 
     let seen = seen.into_inner().unwrap();
     assert!(
@@ -758,52 +759,52 @@ fn an_image_is_pulled_once_and_pinned() {
         assert!(seen.iter().any(whole) && seen.contains(&Progress::Ready(blob.clone())));
     }
 
-    pull(&place, &reference).unwrap();
-    pull(&place, &reference.pinned(digest.clone())).unwrap();
+    pull(&fixture, &reference).unwrap();
+    pull(&fixture, &reference.pinned(digest.clone())).unwrap();
     assert_eq!(registry.requests("/blobs/").len(), 3, "two layers and a configuration, once");
     let pinned = format!("{}@{digest}", reference.name());
-    assert_eq!(place.store.resolve(&pinned).unwrap().digest, digest);
-    place.assert_tidy("pulled");
+    assert_eq!(fixture.store.resolve(&pinned).unwrap().digest, digest);
+    fixture.assert_tidy("pulled");
 }
 
 #[test]
 fn an_image_that_a_service_has_brought_is_known_by_its_name_too() {
-    let (registry, place) = (Registry::start(), Place::new());
+    let (registry, fixture) = (Registry::start(), Fixture::new());
     let layers = |text: &str| [Layer::new().file("a", text).end()];
     let name = registry.reference("x:1");
     let run = |text: &str| {
         let (digest, _) = registry.offer("x", "1", &layers(text));
         // Pulled as a service pulls it, with a digest.
-        pull(&place, &name.pinned(digest.clone())).unwrap().digest
+        pull(&fixture, &name.pinned(digest.clone())).unwrap().digest
     };
-    let named = |place: &Place| -> Vec<String> {
-        let images = place.store.list().unwrap();
+    let named = |fixture: &Fixture| -> Vec<String> {
+        let images = fixture.store.list().unwrap();
         images.iter().flat_map(|image| &image.references).map(ToString::to_string).collect()
     };
     let (old, new) = (run("old"), run("new"));
-    assert_eq!(place.store.resolve(&name.to_string()).unwrap().digest, new);
-    assert_eq!(place.store.resolve(&name.pinned(old.clone()).to_string()).unwrap().digest, old);
-    assert_eq!(named(&place), [name.to_string()], "and by no other, and once");
-    assert!(place.store.known_as(&name.to_string()).unwrap().by_service);
+    assert_eq!(fixture.store.resolve(&name.to_string()).unwrap().digest, new);
+    assert_eq!(fixture.store.resolve(&name.pinned(old.clone()).to_string()).unwrap().digest, old);
+    assert_eq!(named(&fixture), [name.to_string()], "and by no other, and once");
+    assert!(fixture.store.known_as(&name.to_string()).unwrap().by_service);
     let mut archive = Vec::new();
-    place.store.save(&[name.to_string()], &mut archive).unwrap();
-    assert_eq!(Place::new().load(archive).unwrap()[0].references, std::slice::from_ref(&name));
+    fixture.store.save(&[name.to_string()], &mut archive).unwrap();
+    assert_eq!(Fixture::new().load(archive).unwrap()[0].references, std::slice::from_ref(&name));
 
     // A name that a user has given on this node takes precedence, and an image for a service does not take the
     // name away.
-    let mine = place.store.resolve(old.as_str()).unwrap();
-    place.store.tag(&mine, &name).unwrap();
+    let mine = fixture.store.resolve(old.as_str()).unwrap();
+    fixture.store.tag(&mine, &name).unwrap();
     run("newest");
-    assert_eq!(place.store.resolve(&name.to_string()).unwrap().digest, old);
-    assert!(!place.store.known_as(&name.to_string()).unwrap().by_service);
-    assert_eq!(named(&place).iter().filter(|shown| **shown == name.to_string()).count(), 1);
-    place.store.remove(&name.to_string(), false).unwrap();
-    assert_ne!(place.store.resolve(&name.to_string()).map(|image| image.digest).ok(), Some(old));
+    assert_eq!(fixture.store.resolve(&name.to_string()).unwrap().digest, old);
+    assert!(!fixture.store.known_as(&name.to_string()).unwrap().by_service);
+    assert_eq!(named(&fixture).iter().filter(|rendered| **rendered == name.to_string()).count(), 1);
+    fixture.store.remove(&name.to_string(), false).unwrap();
+    assert_ne!(fixture.store.resolve(&name.to_string()).map(|image| image.digest).ok(), Some(old));
 }
 
 #[test]
 fn the_image_for_this_platform_is_chosen() {
-    let (registry, place) = (Registry::start(), Place::new());
+    let (registry, fixture) = (Registry::start(), Fixture::new());
     let (digest, _) = registry.offer("x", "one", &[Layer::new().file("a", "").end()]);
     let entry = |digest: &Digest, os: &str, arch: &str| json!({"mediaType": "application/vnd.oci.image.manifest.v1+json", "digest": digest, "size": 1, "platform": {"os": os, "architecture": arch}});
     let put = |tag: &str, entries: &[serde_json::Value]| {
@@ -825,21 +826,21 @@ fn the_image_for_this_platform_is_chosen() {
     );
     put("2", &[entry(&other, "linux", "vax"), entry(&other, "windows", "amd64")]);
 
-    let image = pull(&place, &registry.reference("x:1")).unwrap();
+    let image = pull(&fixture, &registry.reference("x:1")).unwrap();
     assert_eq!(image.digest, digest);
     assert_eq!(image.repo_digests[0].digest(), Some(&top), "pinned to what other machines can use, too");
-    assert_eq!(place.store.resolve(&registry.reference("x").by_digest(top).to_string()).unwrap(), image);
-    let error = pull(&place, &registry.reference("x:2")).unwrap_err().to_string();
+    assert_eq!(fixture.store.resolve(&registry.reference("x").by_digest(top).to_string()).unwrap(), image);
+    let error = pull(&fixture, &registry.reference("x:2")).unwrap_err().to_string();
     assert!(error.contains("available: linux/vax, windows/amd64"), "{error}");
 }
 
 #[test]
 fn an_interrupted_blob_is_resumed_where_it_broke_off() {
-    let (registry, place) = (Registry::start(), Place::new());
+    let (registry, fixture) = (Registry::start(), Fixture::new());
     let (_, blobs) = registry.offer("x", "1", &two_layers());
     let path = format!("/v2/x/blobs/{}", blobs[0]);
     registry.spoil(&path, &[Fault::Cut(100_000)]);
-    pull(&place, &registry.reference("x:1")).unwrap();
+    pull(&fixture, &registry.reference("x:1")).unwrap();
     let requests = registry.requests(&path);
     assert_eq!(requests.len(), 2, "{requests:?}");
     assert!(requests[1].ends_with("bytes=100000-"), "{requests:?}");
@@ -868,61 +869,61 @@ fn the_answers_of_a_registry_are_checked() {
         ("another manifest", &manifest, &by_digest, &|bytes| bytes.push(b' '), "igest"),
     ];
     for (what, path, reference, change, why) in cases {
-        let place = Place::new();
+        let fixture = Fixture::new();
         let before = spoil(path, change);
-        let error = pull(&place, reference).unwrap_err().to_string();
+        let error = pull(&fixture, reference).unwrap_err().to_string();
         assert!(error.contains(why), "{what}: {error}");
-        place.assert_empty(what);
+        fixture.assert_empty(what);
         spoil(path, &|bytes| bytes.clone_from(&before));
     }
-    pull(&Place::new(), &by_tag).unwrap();
+    pull(&Fixture::new(), &by_tag).unwrap();
 }
 
 #[test]
 fn an_unknown_image_and_a_dead_registry_are_distinguished() {
-    let (registry, place) = (Registry::start(), Place::new());
-    let error = pull(&place, &registry.reference("nothing:1")).unwrap_err().to_string();
+    let (registry, fixture) = (Registry::start(), Fixture::new());
+    let error = pull(&fixture, &registry.reference("nothing:1")).unwrap_err().to_string();
     assert!(error.contains("manifest unknown") && error.contains("nothing:1"), "{error}");
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let error = pull(&place, &format!("127.0.0.1:{port}/x").parse().unwrap()).unwrap_err().to_string();
+    let error = pull(&fixture, &format!("127.0.0.1:{port}/x").parse().unwrap()).unwrap_err().to_string();
     assert!(error.contains("refused") && error.contains(&port.to_string()), "{error}");
-    place.assert_empty("nothing pulled");
+    fixture.assert_empty("nothing pulled");
 }
 
 #[test]
 fn credentials_come_from_dockers_configuration() {
-    let (registry, place) = (Registry::start(), Place::new());
+    let (registry, fixture) = (Registry::start(), Fixture::new());
     registry.offer("x", "1", &[Layer::new().file("a", "").end()]);
-    registry.guard(Door::Basic("Basic dTpw".into()));
-    let error = pull(&place, &registry.reference("x:1")).unwrap_err().to_string();
+    registry.guard(Auth::Basic("Basic dTpw".into()));
+    let error = pull(&fixture, &registry.reference("x:1")).unwrap_err().to_string();
     assert!(error.contains("credentials"), "{error}");
 
     let file = tempfile::NamedTempFile::new().unwrap();
     let auths = json!({"auths": {registry.address.to_string(): {"auth": "dTpw"}}});
     fs::write(file.path(), auths.to_string()).unwrap();
     let registries = Registries { credentials: Some(file.path().into()), ..Registries::default() };
-    pull_with(&place, &registry.reference("x:1"), &registries, |_| {}).unwrap();
+    pull_with(&fixture, &registry.reference("x:1"), &registries, |_| {}).unwrap();
 }
 
 #[test]
 fn a_mirror_is_asked_first_and_may_be_out() {
-    let (registry, place) = (Registry::start(), Place::new());
+    let (registry, fixture) = (Registry::start(), Fixture::new());
     registry.offer("library/x", "1", &[Layer::new().file("a", "").end()]);
     let dead = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let mirrors = [("docker.io".to_owned(), vec![dead, registry.address.to_string()])].into();
     let registries = Registries { mirrors, ..Registries::default() };
-    let image = pull_with(&place, &"x:1".parse().unwrap(), &registries, |_| {}).unwrap();
+    let image = pull_with(&fixture, &"x:1".parse().unwrap(), &registries, |_| {}).unwrap();
     assert_eq!(image.references[0].familiar(), "x:1", "the mirror does not show in the name");
 }
 
 #[test]
 fn two_pulls_of_one_name_fetch_it_once() {
-    let (registry, place) = (Registry::start(), Place::new());
+    let (registry, fixture) = (Registry::start(), Fixture::new());
     registry.offer("x", "1", &two_layers());
     let reference = registry.reference("x:1");
     std::thread::scope(|scope| {
         for _ in 0..3 {
-            scope.spawn(|| pull(&place, &reference).unwrap());
+            scope.spawn(|| pull(&fixture, &reference).unwrap());
         }
     });
     assert_eq!(registry.requests("/blobs/").len(), 3);
@@ -932,7 +933,7 @@ fn two_pulls_of_one_name_fetch_it_once() {
 
 #[test]
 fn the_builtin_image_is_always_the_same() {
-    let (one, two) = (Place::new(), Place::new());
+    let (one, two) = (Fixture::new(), Fixture::new());
     let image = one.store.resolve("rswarm/demo").unwrap();
     assert_eq!(image, two.store.resolve("rswarm/demo").unwrap(), "the same build, the same digest");
     assert!(image.references.iter().all(is_builtin));
@@ -963,15 +964,15 @@ fn the_builtin_image_is_always_the_same() {
 
 #[test]
 fn the_builtin_image_is_made_once_by_pull_too_and_again_after_removal() {
-    let place = Place::new();
-    let image = pull(&place, &"rswarm/demo:2".parse().unwrap()).unwrap();
-    let layer = place.store.layers(&image).unwrap().remove(0);
+    let fixture = Fixture::new();
+    let image = pull(&fixture, &"rswarm/demo:2".parse().unwrap()).unwrap();
+    let layer = fixture.store.layers(&image).unwrap().remove(0);
     let made = fs::metadata(&layer).unwrap().ino();
-    place.store.resolve("rswarm/demo:3").unwrap();
-    Store::open(place.directory.path().join("store")).unwrap().resolve("rswarm/demo").unwrap();
+    fixture.store.resolve("rswarm/demo:3").unwrap();
+    Store::open(fixture.directory.path().join("store")).unwrap().resolve("rswarm/demo").unwrap();
     assert_eq!(fs::metadata(&layer).unwrap().ino(), made, "not made anew");
-    place.store.remove("rswarm/demo:2", false).unwrap();
-    assert_eq!(place.store.resolve("rswarm/demo:2").unwrap().digest, image.digest);
-    let error = place.store.resolve("rswarm/demo:99").unwrap_err().to_string();
+    fixture.store.remove("rswarm/demo:2", false).unwrap();
+    assert_eq!(fixture.store.resolve("rswarm/demo:2").unwrap().digest, image.digest);
+    let error = fixture.store.resolve("rswarm/demo:99").unwrap_err().to_string();
     assert!(error.contains("latest, 1, 2, 3"), "{error}");
 }

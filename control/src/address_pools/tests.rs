@@ -17,7 +17,7 @@ fn subnet_of(testbed: &Testbed, network: &str) -> String {
 
 fn overlaps(testbed: &Testbed) -> Vec<String> {
     let all = problems(&testbed.state, testbed.now).into_iter();
-    all.filter(|problem| problem.kind == Kind::SubnetOverlap).map(|problem| problem.words).collect()
+    all.filter(|problem| problem.kind == Kind::SubnetOverlap).map(|problem| problem.message).collect()
 }
 
 /// A cluster with the pool 10.0.0.0/8, and a worker with these routes.
@@ -33,7 +33,7 @@ fn with_routes(routes: &[&str]) -> Testbed {
 fn set_pools(testbed: &mut Testbed, pools: &[&str]) -> String {
     let settings = testbed.state.cluster().expect("a cluster").settings.clone();
     let settings = Settings { address_pools: subnets(pools), ..settings };
-    testbed.words(&Request::UpdateSettings { version: None, settings })
+    testbed.message(&Request::UpdateSettings { version: None, settings })
 }
 
 #[test]
@@ -68,9 +68,9 @@ fn an_overlap_is_a_problem_until_the_default_network_is_replaced() {
     assert!(overlaps(&testbed)[0].contains("default (10.0.0.0/16) overlaps the route 10.0.0.0/16 of w1"));
     let replace = Request::ReplaceDefaultNetwork { network: "default".into(), subnet: None };
     testbed.service(spec("web", 0));
-    assert!(testbed.words(&replace).contains("in use by service web"));
+    assert!(testbed.message(&replace).contains("in use by service web"));
     testbed.ask(&Request::RemoveService { service: "web".into() }).expect("it exists");
-    assert_eq!(testbed.words(&replace), "done");
+    assert_eq!(testbed.message(&replace), "done");
     assert_eq!(subnet_of(&testbed, "default"), "10.1.0.0/16");
     assert!(overlaps(&testbed).is_empty());
 
@@ -113,7 +113,13 @@ fn an_unused_default_network_moves_out_of_the_way_of_a_joining_node() {
         let secret = testbed.state.cluster().expect("a cluster").tokens.worker.clone();
         let description = Description { routes: subnets(&[route]), ..Description::default() };
         let (hostname, availability) = ("w2".into(), Availability::Active);
-        testbed.words(&Request::Join(Join { secret, hostname, addr: addr.into(), availability, description }))
+        testbed.message(&Request::Join(Join {
+            secret,
+            hostname,
+            addr: addr.into(),
+            availability,
+            description,
+        }))
     };
     assert_eq!(join(&mut testbed, "10.0.1.7:2377", "10.0.0.0/15"), "done");
     assert_eq!(subnet_of(&testbed, "default"), "10.2.0.0/16");

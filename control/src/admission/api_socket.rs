@@ -21,10 +21,10 @@ pub(super) fn complete(
     let is_upgraded = state.level() >= level::DOCKER_CLIENTS;
     let sockets = spec.task.containers.iter().map(|container| socket(spec, container, default, is_upgraded));
     let sockets: Vec<(ApiSocket, bool)> = sockets.collect::<Result<_, _>>()?;
-    let current = spec.task.containers.iter().map(|it| (it.profile.api, it.profile.replaces_any_socket));
+    let current = spec.task.containers.iter().map(|it| (it.options.api, it.options.replaces_any_socket));
     if current.ne(sockets.iter().copied()) {
         for (container, socket) in Arc::make_mut(&mut spec.task).containers.iter_mut().zip(sockets) {
-            (container.profile.api, container.profile.replaces_any_socket) = socket;
+            (container.options.api, container.options.replaces_any_socket) = socket;
         }
     }
     Ok(())
@@ -33,7 +33,7 @@ pub(super) fn complete(
 /// Whether a service uses its node's Docker socket without having requested it by label.
 fn has_node_socket(spec: &ServiceSpec) -> bool {
     let has = |container: &ContainerSpec| {
-        container.profile.api == ApiSocket::Node
+        container.options.api == ApiSocket::Node
             && container.mounts.iter().any(Mount::is_docker_socket)
             && ApiSocket::label(&spec.labels, &container.labels).is_none()
     };
@@ -112,7 +112,7 @@ mod tests {
     }
 
     fn given(testbed: &Testbed) -> ApiSocket {
-        testbed.state.service_named("web").expect("it was made").spec.task.containers[0].profile.api
+        testbed.state.service_named("web").expect("it was made").spec.task.containers[0].options.api
     }
 
     #[test]
@@ -151,7 +151,7 @@ mod tests {
             testbed.upgrade();
             let id = testbed.service(asking(source, read_only, label));
             let container = &testbed.state.service(id).expect("it exists").spec.task.containers[0];
-            let role = container.replaces(&container.mounts[0]).then_some(container.profile.api);
+            let role = container.replaces(&container.mounts[0]).then_some(container.options.api);
             assert_eq!(role, expected, "{source} {read_only} {label:?}");
         }
     }
@@ -162,7 +162,7 @@ mod tests {
         testbed.upgrade();
         for source in ["/run/rswarm", "/var/run/rswarm/", "/run/rswarm/rswarm.sock", "/var/run", "/"] {
             let spec = asking(source, true, Some("viewer"));
-            let error = testbed.words(&Request::CreateService { spec, networks: Vec::new() });
+            let error = testbed.message(&Request::CreateService { spec, networks: Vec::new() });
             assert!(error.contains("the role viewer cannot be enforced"), "{source}: {error}");
         }
     }
@@ -172,7 +172,7 @@ mod tests {
         let mut testbed = Testbed::new();
         testbed.upgrade();
         let spec = asking("/run/docker.sock", false, Some("root"));
-        let message = testbed.words(&Request::CreateService { spec, networks: Vec::new() });
+        let message = testbed.message(&Request::CreateService { spec, networks: Vec::new() });
         assert_eq!(
             message,
             "Invalid: label rswarm.api: unknown role `root`; valid roles: viewer, admin, node"

@@ -1,7 +1,9 @@
 //! Cluster-wide requests and cluster initialization.
 
 use super::node::{self, Join};
-use super::{Admitted, Answer, NetworkSpec, Rejection, network, no_cluster, out_of_sequence, validate};
+use super::{
+    Admitted, NetworkSpec, Rejection, RequestResult, network, no_cluster, out_of_sequence, validate,
+};
 use crate::address_pools::{self, DEFAULT_NETWORK, Occupied};
 use crate::allocator;
 use crate::certificates;
@@ -74,7 +76,7 @@ pub fn init(state: &State, init: &Init, now: Timestamp) -> Admitted {
         tokens: init.tokens.clone(),
         settings: init.settings.clone(),
         default_network,
-        incarnation: 1,
+        epoch: 1,
         level: level::of(&init.description).min(level::LATEST),
         rotation: None,
     };
@@ -95,7 +97,7 @@ pub fn init(state: &State, init: &Init, now: Timestamp) -> Admitted {
         Change::CreateNode(Box::new(node)),
         Change::CreateNetwork(Box::new(network)),
     ];
-    Ok((changes, Answer::Node(bootstrap_node)))
+    Ok((changes, RequestResult::Node(bootstrap_node)))
 }
 
 /// The subnet of the default network, which avoids the bootstrap node's address and routes.
@@ -139,7 +141,7 @@ pub(super) fn rotate_token(state: &State, role: Role, secret: &Secret) -> Admitt
     if tokens.worker == tokens.manager {
         return validate::invalid("the two join tokens must differ");
     }
-    Ok((vec![Change::SetTokens { version: cluster.meta.version, tokens }], Answer::Done))
+    Ok((vec![Change::SetTokens { version: cluster.meta.version, tokens }], RequestResult::Done))
 }
 
 pub(super) fn update_settings(
@@ -173,7 +175,7 @@ pub(super) fn update_settings(
     }
     super::http::check_settings(state, settings, &cluster.settings)?;
     if *settings == cluster.settings {
-        return Ok((Vec::new(), Answer::Done));
+        return Ok((Vec::new(), RequestResult::Done));
     }
     let mut changes = vec![Change::SetSettings { version: cluster.meta.version, settings: settings.clone() }];
     changes.extend(certificates::follow_settings(state, &cluster.settings, settings));
@@ -181,7 +183,7 @@ pub(super) fn update_settings(
         check_routes(settings, &Occupied::of(state).routes)?;
         changes.extend(network::follow_pools(state, settings, now)?);
     }
-    Ok((changes, Answer::Done))
+    Ok((changes, RequestResult::Done))
 }
 
 fn check_settings(settings: &Settings) -> Result<(), Rejection> {

@@ -1,6 +1,6 @@
 //! Requests about secrets, configs and credentials.
 
-use super::{Admitted, Answer, Rejection, http, out_of_sequence, pending, service, validate};
+use super::{Admitted, Rejection, RequestResult, http, out_of_sequence, pending, service, validate};
 use crate::ids::{ContentId, PayloadId};
 use crate::lookup::find_content;
 use crate::model::{
@@ -34,12 +34,12 @@ pub(super) fn add_payload(state: &State, bytes: &Opaque, now: Timestamp) -> Admi
     if let Some(existing) =
         state.payloads().find(|existing| existing.bytes == *bytes && is_retained(existing))
     {
-        return Ok((Vec::new(), Answer::Payload(existing.id)));
+        return Ok((Vec::new(), RequestResult::Payload(existing.id)));
     }
     let number = state.next_number();
     let id = PayloadId::mint(state.id_seed(), number);
     let payload = Payload { id, number, added_at: now, bytes: bytes.clone() };
-    Ok((vec![Change::AddPayload(Box::new(payload))], Answer::Payload(id)))
+    Ok((vec![Change::AddPayload(Box::new(payload))], RequestResult::Payload(id)))
 }
 
 pub(super) fn create(state: &State, spec: &ContentSpec, now: Timestamp) -> Admitted {
@@ -64,7 +64,7 @@ pub(super) fn create(state: &State, spec: &ContentSpec, now: Timestamp) -> Admit
         versions: BTreeMap::from([(1, version)]),
         declaration: None,
     };
-    Ok((vec![Change::CreateContent(Box::new(content))], Answer::Content(id)))
+    Ok((vec![Change::CreateContent(Box::new(content))], RequestResult::Content(id)))
 }
 
 /// Updates the labels, the data or both. New data updates every service that uses the object, except those that
@@ -93,7 +93,7 @@ pub(super) fn update(
             http::check_file(state, kind, &content.name, payload)?;
         }
     }
-    let response = Answer::Content(content.id);
+    let response = RequestResult::Content(content.id);
     if payload.is_none() && *labels == content.labels {
         return Ok((Vec::new(), response));
     }
@@ -118,7 +118,7 @@ pub(super) fn update(
 /// Whether a service keeps the versions that it was created with. A new spec would rerun a job, and would replace a
 /// standalone container.
 fn keeps_versions(spec: &ServiceSpec) -> bool {
-    let is_standalone = spec.task.containers.iter().any(|container| container.profile.standalone);
+    let is_standalone = spec.task.containers.iter().any(|container| container.options.standalone);
     spec.mode.is_job() || is_standalone
 }
 
@@ -138,7 +138,7 @@ pub(super) fn remove(state: &State, kind: ContentKind, text: &str) -> Admitted {
         )));
     }
     let change = Change::RemoveContent { content: content.id, version: content.meta.version };
-    Ok((vec![change], Answer::Content(content.id)))
+    Ok((vec![change], RequestResult::Content(content.id)))
 }
 
 /// Resolves the ids, versions and payloads of the secrets and configs in a service's containers.
@@ -147,7 +147,7 @@ pub(super) fn complete_files(state: &State, spec: &mut ServiceSpec) -> Result<()
         return Ok(());
     }
     let containers = &mut Arc::make_mut(&mut spec.task).containers;
-    for (kind, file) in containers.iter_mut().flat_map(|container| container.profile.files_mut()) {
+    for (kind, file) in containers.iter_mut().flat_map(|container| container.options.files_mut()) {
         complete_file(state, kind, file)?;
     }
     Ok(())
@@ -186,7 +186,7 @@ fn set_version(spec: &mut ServiceSpec, id: ContentId, version: u64, payload: Pay
         return false;
     }
     let containers = &mut Arc::make_mut(&mut spec.task).containers;
-    for (_, file) in containers.iter_mut().flat_map(|container| container.profile.files_mut()) {
+    for (_, file) in containers.iter_mut().flat_map(|container| container.options.files_mut()) {
         if file.content == id {
             (file.version, file.payload) = (version, payload);
         }

@@ -110,35 +110,35 @@ mod tests {
     #[test]
     fn a_service_waits_for_others_that_exist_and_do_not_wait_for_it() {
         let mut testbed = testbed();
-        let mut told = |request: Request, expected: Expect| expected.assert_eq(&testbed.words(&request));
-        told(create(on("web", &["db"])), expect!["NotFound: no such service: db, on which web depends"]);
-        told(create(on("web", &["web"])), expect!["Invalid: service web cannot depend on itself"]);
-        told(create(on("web", &["-"])), expect!["Invalid: service name `-` is not allowed: use 1 to 63 letters, digits, `-` and `_`, beginning and ending with a letter or digit"]);
-        told(create(on("db", &[])), expect!["done"]);
-        told(create(on("api", &["db"])), expect!["done"]);
-        told(create(on("web", &["api", "db"])), expect!["done"]);
-        told(update(on("db", &["web"])), expect!["FailedPrecondition: dependency cycle detected: db → web → db"]);
-        told(Request::RemoveService { service: "db".into() }, expect!["done"]);
-        told(update(on("web", &["api", "db"])), expect!["done"]);
-        told(create(on("db", &["api"])), expect!["FailedPrecondition: dependency cycle detected: db → api → db"]);
+        let mut report = |request: Request, expected: Expect| expected.assert_eq(&testbed.message(&request));
+        report(create(on("web", &["db"])), expect!["NotFound: no such service: db, on which web depends"]);
+        report(create(on("web", &["web"])), expect!["Invalid: service web cannot depend on itself"]);
+        report(create(on("web", &["-"])), expect!["Invalid: service name `-` is not allowed: use 1 to 63 letters, digits, `-` and `_`, beginning and ending with a letter or digit"]);
+        report(create(on("db", &[])), expect!["done"]);
+        report(create(on("api", &["db"])), expect!["done"]);
+        report(create(on("web", &["api", "db"])), expect!["done"]);
+        report(update(on("db", &["web"])), expect!["FailedPrecondition: dependency cycle detected: db → web → db"]);
+        report(Request::RemoveService { service: "db".into() }, expect!["done"]);
+        report(update(on("web", &["api", "db"])), expect!["done"]);
+        report(create(on("db", &["api"])), expect!["FailedPrecondition: dependency cycle detected: db → api → db"]);
     }
 
     #[rustfmt::skip]
     #[test]
     fn the_services_of_a_set_may_be_declared_in_any_order() {
         let mut testbed = testbed();
-        let mut told = |request: Request, expected: Expect| expected.assert_eq(&testbed.words(&request));
-        told(set(&[("a", &["b"]), ("b", &["c"]), ("c", &["a"])]), expect!["FailedPrecondition: dependency cycle detected: a → b → c → a"]);
-        told(set(&[("a", &["b"]), ("b", &["c"])]), expect!["NotFound: no such service: c, on which b depends"]);
-        told(set(&[("a", &["b"]), ("b", &["c"]), ("c", &[])]), expect!["done"]);
-        told(set(&[("a", &[]), ("b", &["a"]), ("c", &["b"])]), expect!["done"]);
+        let mut report = |request: Request, expected: Expect| expected.assert_eq(&testbed.message(&request));
+        report(set(&[("a", &["b"]), ("b", &["c"]), ("c", &["a"])]), expect!["FailedPrecondition: dependency cycle detected: a → b → c → a"]);
+        report(set(&[("a", &["b"]), ("b", &["c"])]), expect!["NotFound: no such service: c, on which b depends"]);
+        report(set(&[("a", &["b"]), ("b", &["c"]), ("c", &[])]), expect!["done"]);
+        report(set(&[("a", &[]), ("b", &["a"]), ("c", &["b"])]), expect!["done"]);
     }
 
     #[test]
     fn managers_of_an_older_version_are_upgraded_first() {
         let mut testbed = Testbed::new();
         testbed.service(spec("db", 1));
-        let told = testbed.words(&create(on("web", &["db"])));
-        assert!(told.contains("upgrade all managers first"), "{told}");
+        let report = testbed.message(&create(on("web", &["db"])));
+        assert!(report.contains("upgrade all managers first"), "{report}");
     }
 }

@@ -12,14 +12,14 @@ const FILES_MAX: usize = 256;
 const MODE_MAX: u32 = 0o7777;
 
 pub(super) fn check(spec: &ContainerSpec) -> Result<(), Rejection> {
-    for (what, count) in [("secrets", spec.profile.secrets.len()), ("configs", spec.profile.configs.len())] {
+    for (what, count) in [("secrets", spec.options.secrets.len()), ("configs", spec.options.configs.len())] {
         if count > FILES_MAX {
             return invalid(format!("too many {what} in a container (maximum {FILES_MAX})"));
         }
     }
     let mut taken: BTreeSet<String> =
         spec.mounts.iter().map(|mount| normalize_path(mount.target())).collect();
-    for (kind, file) in spec.profile.files() {
+    for (kind, file) in spec.options.files() {
         check_file(kind, file)?;
         let path = file.path(kind);
         if !taken.insert(normalize_path(&path)) {
@@ -65,10 +65,10 @@ mod tests {
         ContentFile { name, target, mode: ContentFile::MODE, ..ContentFile::default() }
     }
 
-    fn words(change: impl FnOnce(&mut ContainerSpec)) -> String {
+    fn message(change: impl FnOnce(&mut ContainerSpec)) -> String {
         let mut spec = ContainerSpec::new("demo");
         change(&mut spec);
-        check(&spec).map_or_else(|refused| refused.to_string(), |()| "done".into())
+        check(&spec).map_or_else(|rejected| rejected.to_string(), |()| "done".into())
     }
 
     #[test]
@@ -77,34 +77,34 @@ mod tests {
             ["", "key", "tls/key.pem", "/etc/app/key", "/etc/../key", "../key", "/", "/etc/", "a/.", "a\0b"]
         {
             let good = ["", "key", "tls/key.pem", "/etc/app/key"].contains(&target);
-            let words = words(|spec| spec.profile.secrets.push(file("tls", target)));
-            assert_eq!(words == "done", good, "{target:?}: {words}");
-            assert!(good || words.starts_with("secret tls: ") && words.contains("invalid target `"));
+            let message = message(|spec| spec.options.secrets.push(file("tls", target)));
+            assert_eq!(message == "done", good, "{target:?}: {message}");
+            assert!(good || message.starts_with("secret tls: ") && message.contains("invalid target `"));
         }
     }
 
     #[test]
     fn each_path_is_taken_once() {
         let twice = |one: ContentFile, other: ContentFile| {
-            words(|spec| (spec.profile.secrets, spec.profile.configs) = (vec![one], vec![other]))
+            message(|spec| (spec.options.secrets, spec.options.configs) = (vec![one], vec![other]))
         };
-        let told = twice(file("a", ""), file("b", "/run/secrets//a"));
-        assert_eq!(told, "config b: duplicate mount point /run/secrets//a");
+        let report = twice(file("a", ""), file("b", "/run/secrets//a"));
+        assert_eq!(report, "config b: duplicate mount point /run/secrets//a");
         assert_eq!(
             twice(file("a", ""), file("a", "")),
             "done",
             "secrets and configs have folders of their own"
         );
-        let told = words(|spec| {
+        let report = message(|spec| {
             spec.mounts.push(Mount::anonymous("/etc/app/"));
-            spec.profile.configs.push(file("app", "/etc/app"));
+            spec.options.configs.push(file("app", "/etc/app"));
         });
-        assert_eq!(told, "config app: duplicate mount point /etc/app");
-        let told = words(|spec| {
+        assert_eq!(report, "config app: duplicate mount point /etc/app");
+        let report = message(|spec| {
             spec.mounts.push(Mount::anonymous("/etc/app"));
-            spec.profile.configs.push(file("app", "/etc/app/main.conf"));
+            spec.options.configs.push(file("app", "/etc/app/main.conf"));
         });
-        assert_eq!(told, "done", "a file may lie in a volume");
+        assert_eq!(report, "done", "a file may lie in a volume");
     }
 
     #[test]
@@ -112,7 +112,7 @@ mod tests {
         let with = |change: fn(&mut ContentFile)| {
             let mut changed = file("app", "");
             change(&mut changed);
-            words(|spec| spec.profile.configs.push(changed))
+            message(|spec| spec.options.configs.push(changed))
         };
         assert_eq!(with(|file| file.mode = 0o7777), "done");
         assert_eq!(with(|file| file.mode = 0o10000), "config app: invalid file mode 10000");
@@ -123,7 +123,7 @@ mod tests {
         );
         let many = |count: usize| {
             let files = (0..count).map(|number| file(&format!("c{number}"), ""));
-            words(|spec| spec.profile.configs.extend(files))
+            message(|spec| spec.options.configs.extend(files))
         };
         assert_eq!(many(256), "done");
         assert_eq!(many(257), "too many configs in a container (maximum 256)");

@@ -194,16 +194,16 @@ mod tests {
     #[test]
     fn a_route_belongs_to_one_service() {
         let mut testbed = Testbed::new();
-        assert!(testbed.words(&create(routed("web", &["a.test"]))).contains("upgrade all managers first"));
+        assert!(testbed.message(&create(routed("web", &["a.test"]))).contains("upgrade all managers first"));
         testbed.upgrade();
-        assert_eq!(testbed.words(&create(routed("web", &["a.test", "a.test/x"]))), "done");
-        let told = testbed.words(&create(routed("api", &["b.test", "A.test=8080"])));
-        assert!(told.contains("service web already serves a.test"), "{told}");
-        assert_eq!(testbed.words(&create(routed("api", &["b.test", "a.test/api=8080"]))), "done");
-        let told = testbed.words(&create(routed("both", &["c.test", "https://c.test=81"])));
-        assert!(told.contains("duplicate route c.test"), "{told}");
+        assert_eq!(testbed.message(&create(routed("web", &["a.test", "a.test/x"]))), "done");
+        let report = testbed.message(&create(routed("api", &["b.test", "A.test=8080"])));
+        assert!(report.contains("service web already serves a.test"), "{report}");
+        assert_eq!(testbed.message(&create(routed("api", &["b.test", "a.test/api=8080"]))), "done");
+        let report = testbed.message(&create(routed("both", &["c.test", "https://c.test=81"])));
+        assert!(report.contains("duplicate route c.test"), "{report}");
         // Changing the service's other options does not claim its routes again.
-        assert_eq!(testbed.words(&Request::ScaleService { service: "web".into(), replicas: 3 }), "done");
+        assert_eq!(testbed.message(&Request::ScaleService { service: "web".into(), replicas: 3 }), "done");
     }
 
     #[test]
@@ -211,17 +211,17 @@ mod tests {
         let mut testbed = Testbed::new();
         let settings = Settings { http_labels: true, ..Settings::default() };
         let enable = Request::UpdateSettings { version: None, settings };
-        assert!(testbed.words(&enable).contains("upgrade the others first"));
+        assert!(testbed.message(&enable).contains("upgrade the others first"));
         testbed.upgrade();
-        assert_eq!(testbed.words(&create(labelled("one", "Host(`a.test`)"))), "done");
-        assert_eq!(testbed.words(&create(labelled("two", "Host(`a.test`)"))), "done", "nobody reads them");
-        assert_eq!(testbed.words(&enable), "done");
-        let told = testbed.words(&create(labelled("three", "Host(`a.test`)")));
-        assert!(told.contains("service one already serves a.test"), "{told}");
-        assert_eq!(testbed.words(&create(labelled("three", "Host(`a.test`) && PathPrefix(`/x`)"))), "done");
+        assert_eq!(testbed.message(&create(labelled("one", "Host(`a.test`)"))), "done");
+        assert_eq!(testbed.message(&create(labelled("two", "Host(`a.test`)"))), "done", "nobody reads them");
+        assert_eq!(testbed.message(&enable), "done");
+        let report = testbed.message(&create(labelled("three", "Host(`a.test`)")));
+        assert!(report.contains("service one already serves a.test"), "{report}");
+        assert_eq!(testbed.message(&create(labelled("three", "Host(`a.test`) && PathPrefix(`/x`)"))), "done");
         assert!(
-            testbed.words(&create(routed("four", &["a.test/x"]))).contains("service three already serves")
+            testbed.message(&create(routed("four", &["a.test/x"]))).contains("service three already serves")
         );
-        assert_eq!(testbed.words(&Request::ScaleService { service: "two".into(), replicas: 2 }), "done");
+        assert_eq!(testbed.message(&Request::ScaleService { service: "two".into(), replicas: 2 }), "done");
     }
 }

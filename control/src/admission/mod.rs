@@ -33,7 +33,7 @@ pub use crate::lookup::{
 pub use crate::model::{ContentSpec, DeclaredService, DeclaredSet, Joined, NetworkSpec};
 pub use crate::rejection::Rejection;
 pub(crate) use crate::rejection::no_cluster;
-pub use crate::state::Answer;
+pub use crate::state::RequestResult;
 pub use crate::support::has_level;
 pub use cluster::{Init, first_ids, init};
 pub use data_guard::DataPolicy;
@@ -56,7 +56,7 @@ use crate::state::{Change, RequestId, State};
 use crate::time::Timestamp;
 use std::time::Duration;
 
-type Admitted = Result<(Vec<Change>, Answer), Rejection>;
+type Admitted = Result<(Vec<Change>, RequestResult), Rejection>;
 
 /// A request to the cluster. Objects are identified by id, id prefix or name. A `version` is the one that the change
 /// is based on; `None` overwrites any version.
@@ -211,7 +211,7 @@ fn decide(state: &State, request: &Request, policy: DataPolicy, now: Timestamp) 
         Request::RotateRoot(next) => root_ca::rotate(state, next, now),
         Request::RenewCertificates { hosts } => {
             let changes = hosts.iter().map(|host| crate::certificates::request_renewal(state, host, now));
-            Ok((changes.collect::<Result<_, _>>()?, Answer::Done))
+            Ok((changes.collect::<Result<_, _>>()?, RequestResult::Done))
         }
         Request::EndRotation => root_ca::give_up(state),
         Request::UpdateSettings { version, settings } => {

@@ -34,7 +34,7 @@ pub(super) fn check(
     let taken: Vec<(NetworkId, Name<'_>)> = taken.filter(|(network, name)| !has(*network, *name)).collect();
     for (network, name) in &taken {
         if name.is_alias && is_task_name(name.text, &spec.name) {
-            return Err(refused(state, *network, *name, &spec.name, "that form is reserved for its tasks"));
+            return Err(rejected(state, *network, *name, &spec.name, "that form is reserved for its tasks"));
         }
     }
     if taken.is_empty() {
@@ -43,7 +43,7 @@ pub(super) fn check(
     for other in state.services().filter(|other| other.spec.name != spec.name) {
         for (network, name) in &taken {
             if let Some(why) = names(&other.spec, *network).find_map(|held| conflict(*name, held)) {
-                return Err(refused(state, *network, *name, &other.spec.name, why));
+                return Err(rejected(state, *network, *name, &other.spec.name, why));
             }
         }
     }
@@ -78,7 +78,7 @@ fn is_task_name(alias: &str, service: &str) -> bool {
     })
 }
 
-fn refused(state: &State, network: NetworkId, name: Name<'_>, holder: &str, why: &str) -> Rejection {
+fn rejected(state: &State, network: NetworkId, name: Name<'_>, holder: &str, why: &str) -> Rejection {
     let network = state.network(network).map_or_else(|| network.to_string(), |network| network.name.clone());
     Rejection::AlreadyExists(format!(
         "the name `{}` resolves to service {holder} on network {network}, because {why}; choose another name or \
@@ -102,7 +102,7 @@ fn check_label_lengths(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Resu
 /// Hostnames and domains of a spec's containers, except templates, which each node expands.
 fn dns_names(spec: &ServiceSpec) -> impl Iterator<Item = &String> {
     spec.task.containers.iter().flat_map(|container| {
-        let profile = &container.profile;
+        let profile = &container.options;
         let hosts = profile.hosts.iter().map(|(name, _)| name);
         let hostname = container.hostname.iter().filter(|name| !name.contains("{{"));
         hostname.chain(hosts).chain(&profile.dns.search).chain([&profile.domainname])
@@ -146,19 +146,19 @@ mod tests {
     fn a_name_leads_to_one_service_of_a_network() {
         let mut testbed = testbed();
         testbed.ask(&create(on(&testbed, "back", "Web", &["shop", "old.example.org"]))).expect("the first");
-        let told = |network: &str, name: &str, aliases: &[&str], expected: Expect| {
+        let report = |network: &str, name: &str, aliases: &[&str], expected: Expect| {
             let (state, now) = (&testbed.state, testbed.now);
             let request = create(on(&testbed, network, name, aliases));
-            expected.assert_eq(&admit(state, &request, now).map_or_else(|refused| refused.to_string(), |_| "done".into()));
+            expected.assert_eq(&admit(state, &request, now).map_or_else(|rejected| rejected.to_string(), |_| "done".into()));
         };
-        told("back", "web", &[], expect!["the name `web` resolves to service Web on network back, because DNS names are case-insensitive; choose another name or network"]);
-        told("back", "Shop", &[], expect!["the name `Shop` resolves to service Web on network back, because it is an alias there; choose another name or network"]);
-        told("back", "api", &["web"], expect!["the name `web` resolves to service Web on network back, because it is the service's name; choose another name or network"]);
-        told("back", "api", &["tasks.web"], expect!["the name `tasks.web` resolves to service Web on network back, because that form is reserved for its tasks; choose another name or network"]);
-        told("back", "api", &["web.2"], expect!["the name `web.2` resolves to service Web on network back, because that form is reserved for its tasks; choose another name or network"]);
-        told("back", "api", &["1.api"], expect!["the name `1.api` resolves to service api on network back, because that form is reserved for its tasks; choose another name or network"]);
-        told("back", "api", &["api", "shop", "web.example.org", "tasks.shop"], expect!["done"]);
-        told("default", "web", &["shop"], expect!["done"]);
+        report("back", "web", &[], expect!["the name `web` resolves to service Web on network back, because DNS names are case-insensitive; choose another name or network"]);
+        report("back", "Shop", &[], expect!["the name `Shop` resolves to service Web on network back, because it is an alias there; choose another name or network"]);
+        report("back", "api", &["web"], expect!["the name `web` resolves to service Web on network back, because it is the service's name; choose another name or network"]);
+        report("back", "api", &["tasks.web"], expect!["the name `tasks.web` resolves to service Web on network back, because that form is reserved for its tasks; choose another name or network"]);
+        report("back", "api", &["web.2"], expect!["the name `web.2` resolves to service Web on network back, because that form is reserved for its tasks; choose another name or network"]);
+        report("back", "api", &["1.api"], expect!["the name `1.api` resolves to service api on network back, because that form is reserved for its tasks; choose another name or network"]);
+        report("back", "api", &["api", "shop", "web.example.org", "tasks.shop"], expect!["done"]);
+        report("default", "web", &["shop"], expect!["done"]);
     }
 
     #[test]
@@ -179,16 +179,16 @@ mod tests {
             networks: networks.iter().map(ToString::to_string).collect(),
         };
         spec.labels.insert("tier".into(), "front".into());
-        assert_eq!(testbed.words(&update(&spec, &[])), "done");
-        assert_eq!(testbed.words(&Request::ScaleService { service: "web".into(), replicas: 3 }), "done");
+        assert_eq!(testbed.message(&update(&spec, &[])), "done");
+        assert_eq!(testbed.message(&Request::ScaleService { service: "web".into(), replicas: 3 }), "done");
         let spec = testbed.state.service_named("web").expect("it is there").spec.clone();
-        assert_eq!(testbed.words(&update(&spec, &["default"])), "done");
+        assert_eq!(testbed.message(&update(&spec, &["default"])), "done");
         testbed.ask(&create(on(&testbed, "default", "API", &[]))).expect("a free name");
         let mut spec = testbed.state.service_named("web").expect("it is there").spec.clone();
         let default = testbed.state.network_named("default").expect("it exists").id;
         spec.endpoint.aliases.insert(default, ["api".to_owned()].into());
         assert!(
-            testbed.words(&update(&spec, &[])).contains("`api` resolves to service API on network default")
+            testbed.message(&update(&spec, &[])).contains("`api` resolves to service API on network default")
         );
     }
 
@@ -198,7 +198,7 @@ mod tests {
         let hostname = |length: usize| {
             create(with_task(spec("web", 1), |task| task.containers[0].hostname = Some("x".repeat(length))))
         };
-        assert!(testbed.words(&hostname(64)).contains("must not exceed 63 characters"));
-        assert_eq!(testbed.words(&hostname(63)), "done");
+        assert!(testbed.message(&hostname(64)).contains("must not exceed 63 characters"));
+        assert_eq!(testbed.message(&hostname(63)), "done");
     }
 }

@@ -1,6 +1,6 @@
 //! Requests about networks.
 
-use super::{Admitted, Answer, NetworkSpec, Rejection, find_network, no_cluster, validate};
+use super::{Admitted, NetworkSpec, Rejection, RequestResult, find_network, no_cluster, validate};
 use crate::address_pools::{self, Occupied};
 use crate::ids::NetworkId;
 use crate::model::{Description, Meta, Network, NodeStatus, Settings, Subnet};
@@ -47,7 +47,7 @@ pub(super) fn create(state: &State, spec: &NetworkSpec, now: Timestamp) -> Admit
     let reported_mtu = members.filter_map(|node| reported_mtu(&node.description)).min();
     let spec = NetworkSpec { mtu: spec.mtu.or(reported_mtu), ..spec.clone() };
     let network = build(id, number, &spec, subnet, vni, now)?;
-    Ok((vec![Change::CreateNetwork(Box::new(network))], Answer::Network(id)))
+    Ok((vec![Change::CreateNetwork(Box::new(network))], RequestResult::Network(id)))
 }
 
 /// The overlay MTU that a node reports for its link.
@@ -100,7 +100,7 @@ pub(super) fn build(
 
 pub(super) fn update(state: &State, text: &str, isolated: bool) -> Admitted {
     let network = find_network(state, text)?;
-    let response = Answer::Network(network.id);
+    let response = RequestResult::Network(network.id);
     if network.isolated == isolated {
         return Ok((Vec::new(), response));
     }
@@ -121,7 +121,7 @@ pub(super) fn remove(state: &State, text: &str) -> Admitted {
     if let Some(user) = state.network_user(network.id) {
         return Err(Rejection::FailedPrecondition(format!("network {name} is in use by {user}")));
     }
-    Ok((vec![Change::RemoveNetwork { network: network.id }], Answer::Network(network.id)))
+    Ok((vec![Change::RemoveNetwork { network: network.id }], RequestResult::Network(network.id)))
 }
 
 /// Replaces the default network with one that has this subnet, or a free subnet from the pools.
@@ -141,7 +141,7 @@ pub(super) fn replace_default(state: &State, text: &str, subnet: Option<Subnet>,
         None => free_default_subnet(Occupied::of(state), &cluster.settings, &network)?,
     };
     if subnet == network.subnet {
-        return Ok((Vec::new(), Answer::Network(network.id)));
+        return Ok((Vec::new(), RequestResult::Network(network.id)));
     }
     if let Some(user) = state.network_user(network.id) {
         return Err(Rejection::FailedPrecondition(format!(
@@ -150,7 +150,7 @@ pub(super) fn replace_default(state: &State, text: &str, subnet: Option<Subnet>,
         )));
     }
     let replacement = replacement(state, &network, subnet, now)?;
-    let response = Answer::Network(replacement.id);
+    let response = RequestResult::Network(replacement.id);
     Ok((vec![Change::ReplaceDefaultNetwork(Box::new(replacement))], response))
 }
 

@@ -1,6 +1,6 @@
 //! Requests about nodes, and from nodes.
 
-use super::{Admitted, Answer, Rejection, find_node, network, no_cluster, out_of_sequence, validate};
+use super::{Admitted, Rejection, RequestResult, find_node, network, no_cluster, out_of_sequence, validate};
 use crate::ids::{NetworkId, NodeId, RaftId};
 use crate::model::{
     Availability, Description, Labels, Meta, Node, NodeStatus, Role, Secret, Taint, Toleration,
@@ -76,7 +76,7 @@ pub(super) fn join(state: &State, join: &Join, now: Timestamp) -> Admitted {
     let number = state.next_number() + u64::from(moved.is_some());
     let id = NodeId::mint(state.id_seed(), number);
     let node = build(id, number, role, join, now)?;
-    Ok((moved.into_iter().chain([Change::CreateNode(Box::new(node))]).collect(), Answer::Node(id)))
+    Ok((moved.into_iter().chain([Change::CreateNode(Box::new(node))]).collect(), RequestResult::Node(id)))
 }
 
 /// Verifies a machine's join token and returns the role that it grants.
@@ -126,8 +126,8 @@ pub(super) fn build(
 
 pub(super) fn open_session(state: &State, session: &Session) -> Admitted {
     let id = session.node;
-    if let Some(refused) = removed_node_error(state, id) {
-        return Err(refused);
+    if let Some(rejected) = removed_node_error(state, id) {
+        return Err(rejected);
     }
     let node = state
         .node(id)
@@ -148,7 +148,7 @@ pub(super) fn open_session(state: &State, session: &Session) -> Admitted {
     description.restarting &= state.level() >= crate::level::SHUTDOWN;
     Ok((
         vec![Change::OpenSession { node: id, epoch, hostname, addr, description }],
-        Answer::Session { epoch },
+        RequestResult::Session { epoch },
     ))
 }
 
@@ -198,7 +198,7 @@ pub(super) fn update(state: &State, update: &NodeUpdate) -> Admitted {
     if role == Role::Manager && node.role == Role::Worker {
         support::check(state, &node.hostname, &node.description)?;
     }
-    let response = Answer::Node(node.id);
+    let response = RequestResult::Node(node.id);
     if role == node.role
         && availability == node.availability
         && labels == node.labels
@@ -253,11 +253,11 @@ pub(super) fn remove(state: &State, text: &str, force: bool) -> Admitted {
         )));
     }
     let change = Change::RemoveNode { node: node.id, version: node.meta.version };
-    Ok((vec![change], Answer::Node(node.id)))
+    Ok((vec![change], RequestResult::Node(node.id)))
 }
 
 pub(super) fn leave(state: &State, id: NodeId, force: bool) -> Admitted {
-    let Some(node) = state.node(id) else { return Ok((Vec::new(), Answer::Done)) };
+    let Some(node) = state.node(id) else { return Ok((Vec::new(), RequestResult::Done)) };
     let mut changes = Vec::new();
     if node.role == Role::Manager {
         check_managers(state, node, "remove")?;
@@ -283,7 +283,7 @@ pub(super) fn leave(state: &State, id: NodeId, force: bool) -> Admitted {
         let message = "left the cluster".into();
         changes.push(Change::SetNodeStatus { node: id, was: node.status, status: NodeStatus::Left, message });
     }
-    Ok((changes, Answer::Node(id)))
+    Ok((changes, RequestResult::Node(id)))
 }
 
 pub(super) fn reseat(state: &State, id: NodeId, lost: Option<RaftId>) -> Admitted {
@@ -294,7 +294,7 @@ pub(super) fn reseat(state: &State, id: NodeId, lost: Option<RaftId>) -> Admitte
     // Nothing to do if the node was demoted or already has another Raft member ID.
     let needed = node.role == Role::Manager && node.raft == lost;
     let change = needed.then_some(Change::Reseat { node: id, lost });
-    Ok((change.into_iter().collect(), Answer::Node(id)))
+    Ok((change.into_iter().collect(), RequestResult::Node(id)))
 }
 
 /// Rejects removing or demoting the last manager, since the cluster's state would be lost.

@@ -1,6 +1,6 @@
 //! Validates an apply set without a cluster, by admitting it to an empty one.
 
-use super::{Answer, DataPolicy, Init, Rejection, Request, admit, init, set};
+use super::{DataPolicy, Init, Rejection, Request, RequestResult, admit, init, set};
 use crate::ids::PayloadId;
 use crate::level;
 use crate::model::{Availability, ContentKind, ContentSpec, DeclaredSet, Description, JoinTokens};
@@ -49,7 +49,7 @@ impl EmptyCluster {
     /// If it is too large.
     pub fn add_payload(&mut self, bytes: Opaque) -> Result<PayloadId, Rejection> {
         match self.submit(&Request::AddPayload(bytes))? {
-            Answer::Payload(id) => Ok(id),
+            RequestResult::Payload(id) => Ok(id),
             _ => Ok(PayloadId::default()),
         }
     }
@@ -93,7 +93,7 @@ impl EmptyCluster {
         set::apply(&self.0, &set, DataPolicy::Protect, NOW).map(drop)
     }
 
-    fn submit(&mut self, request: &Request) -> Result<Answer, Rejection> {
+    fn submit(&mut self, request: &Request) -> Result<RequestResult, Rejection> {
         let (changes, response) = admit(&self.0, request, NOW)?;
         self.commit(changes).map(|()| response)
     }

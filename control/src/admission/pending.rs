@@ -1,6 +1,6 @@
 //! [Pending specs](PendingSpec), which wait for dependencies: how they are activated, and how requests affect them.
 
-use super::{Admitted, Answer, DataPolicy, Rejection, addresses, data_guard, find_service, service};
+use super::{Admitted, DataPolicy, Rejection, RequestResult, addresses, data_guard, find_service, service};
 use crate::model::{PendingSpec, Service, ServiceSpec, dependency_order};
 use crate::orchestrator::is_undone;
 use crate::state::{Change, State};
@@ -33,7 +33,10 @@ pub(crate) fn activate(
 
 /// Extends a manual service update with its effect on pending specs. A pending spec survives scaling and restarts.
 /// Any other update cancels it, because the pending spec would undo that update later.
-pub(super) fn follow(state: &State, (mut changes, response): (Vec<Change>, Answer)) -> (Vec<Change>, Answer) {
+pub(super) fn follow(
+    state: &State,
+    (mut changes, response): (Vec<Change>, RequestResult),
+) -> (Vec<Change>, RequestResult) {
     if let Some(Change::UpdateService { service, spec, .. }) = changes.first()
         && let Some(old) = state.service(*service)
     {
@@ -90,7 +93,7 @@ pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> Admitted {
     }
     let mut changes = if to.is_some() { service::rollback(state, text, to)?.0 } else { Vec::new() };
     changes.push(set(&service, &changes, None));
-    Ok((changes, Answer::Service(service.id)))
+    Ok((changes, RequestResult::Service(service.id)))
 }
 
 /// The change that sets or drops a pending spec after the `earlier` changes of the same proposal.

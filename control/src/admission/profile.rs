@@ -3,7 +3,7 @@
 use super::Rejection;
 use super::validate::{invalid, is_path};
 use crate::model::{
-    Bounds, Device, LOG_DRIVERS, LogDriver, Profile, Seccomp, Ulimit, Userns, cdi_name, is_namespaced,
+    Bounds, Device, LOG_DRIVERS, LogDriver, RuntimeOptions, Seccomp, Ulimit, Userns, cdi_name, is_namespaced,
 };
 use crate::spelling::shown;
 
@@ -16,8 +16,8 @@ const SHM_BYTES_MIN: u64 = 4096;
 /// Maximum length of a domain name in the kernel, in bytes.
 const DOMAINNAME_MAX: usize = 64;
 
-pub(super) fn check(profile: &Profile) -> Result<(), Rejection> {
-    let Profile { groups, hosts, dns, cap_add, cap_drop, sysctls, ulimits, devices, .. } = profile;
+pub(super) fn check(profile: &RuntimeOptions) -> Result<(), Rejection> {
+    let RuntimeOptions { groups, hosts, dns, cap_add, cap_drop, sysctls, ulimits, devices, .. } = profile;
     for (what, count) in [
         ("groups", groups.len()),
         ("hosts", hosts.len()),
@@ -232,8 +232,8 @@ fn is_token(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn refused(change: impl FnOnce(&mut Profile)) -> String {
-        let mut profile = Profile::default();
+    fn rejected(change: impl FnOnce(&mut RuntimeOptions)) -> String {
+        let mut profile = RuntimeOptions::default();
         change(&mut profile);
         check(&profile).expect_err("it makes no sense").to_string()
     }
@@ -241,39 +241,41 @@ mod tests {
     #[test]
     fn an_invalid_option_is_refused_by_name() {
         let pair = |name: &str, value: &str| [(name.to_owned(), value.to_owned())].into();
-        assert!(refused(|p| p.sysctls = pair("kernel.panic", "1")).contains("`kernel.panic`"));
+        assert!(rejected(|p| p.sysctls = pair("kernel.panic", "1")).contains("`kernel.panic`"));
         let limit = Ulimit { soft: 2, hard: 1 };
-        assert!(refused(|p| p.ulimits = [("nofile".to_owned(), limit)].into()).contains("exceeds the hard"));
-        assert!(refused(|p| p.ulimits = [("files".to_owned(), limit)].into()).contains("valid names: core"));
+        assert!(rejected(|p| p.ulimits = [("nofile".to_owned(), limit)].into()).contains("exceeds the hard"));
+        assert!(rejected(|p| p.ulimits = [("files".to_owned(), limit)].into()).contains("valid names: core"));
         let device = |access: &str| Device {
             source: "/dev/fuse".into(),
             target: "/dev/fuse".into(),
             access: access.into(),
         };
-        assert!(refused(|p| p.devices = vec![device("rx")]).contains("invalid permissions `rx`"));
-        assert!(refused(|p| p.devices = vec![Device::named("gpu=0")]).contains("vendor.com/class=name"));
-        assert!(refused(|p| p.groups = vec!["a b".into()]).contains("not contain spaces"));
-        assert!(refused(|p| p.domainname = "a b".into()).contains("not contain spaces"));
-        assert!(refused(|p| p.domainname = "a".repeat(65)).contains("not exceed 64"));
-        assert!(refused(|p| p.shm_bytes = Some(1)).contains("shm size"));
-        assert!(refused(|p| p.seccomp = Seccomp::Custom("x".repeat(65_537))).contains("not exceed 65536"));
-        assert!(refused(|p| p.apparmor = "a\nb".into()).contains("invalid profile name"));
+        assert!(rejected(|p| p.devices = vec![device("rx")]).contains("invalid permissions `rx`"));
+        assert!(rejected(|p| p.devices = vec![Device::named("gpu=0")]).contains("vendor.com/class=name"));
+        assert!(rejected(|p| p.groups = vec!["a b".into()]).contains("not contain spaces"));
+        assert!(rejected(|p| p.domainname = "a b".into()).contains("not contain spaces"));
+        assert!(rejected(|p| p.domainname = "a".repeat(65)).contains("not exceed 64"));
+        assert!(rejected(|p| p.shm_bytes = Some(1)).contains("shm size"));
+        assert!(rejected(|p| p.seccomp = Seccomp::Custom("x".repeat(65_537))).contains("not exceed 65536"));
+        assert!(rejected(|p| p.apparmor = "a\nb".into()).contains("invalid profile name"));
         let log = |name: &str, options| LogDriver { name: Some(name.into()), options };
-        assert!(refused(|p| p.log = log("syslog", Default::default())).contains("supported drivers: local"));
-        assert!(refused(|p| p.log = log("none", pair("max-size", "1m"))).contains("supported options: none"));
+        assert!(rejected(|p| p.log = log("syslog", Default::default())).contains("supported drivers: local"));
+        assert!(
+            rejected(|p| p.log = log("none", pair("max-size", "1m"))).contains("supported options: none")
+        );
         for (option, value) in
             [("max-size", "1x"), ("max-size", "63k"), ("max-file", "101"), ("max-file", "0")]
         {
             assert!(
-                refused(|p| p.log = log("local", pair(option, value))).contains("invalid value"),
+                rejected(|p| p.log = log("local", pair(option, value))).contains("invalid value"),
                 "{value}"
             );
         }
         let log = log("local", pair("max-size", "1m"));
-        check(&Profile {
+        check(&RuntimeOptions {
             log,
             devices: vec![device("rwm"), Device::named("nvidia.com/gpu=0")],
-            ..Profile::default()
+            ..RuntimeOptions::default()
         })
         .expect("it does");
     }
@@ -286,14 +288,14 @@ mod tests {
         let mut testbed = Testbed::new();
         let bootstrap_node = crate::admission::first_ids(init().id_seed).1;
         let mut mail = spec("mail", 1);
-        std::sync::Arc::make_mut(&mut mail.task).containers[0].profile.domainname = "example.org".into();
+        std::sync::Arc::make_mut(&mut mail.task).containers[0].options.domainname = "example.org".into();
         let create = Request::CreateService { spec: mail, networks: Vec::new() };
         testbed.alter(bootstrap_node, |node| node.description.level = 5);
         testbed.tick();
-        assert!(testbed.words(&create).contains("(feature level 5, required: 6)"));
+        assert!(testbed.message(&create).contains("(feature level 5, required: 6)"));
         testbed.alter(bootstrap_node, |node| node.description.level = 6);
         testbed.tick();
-        assert_eq!(testbed.words(&create), "done");
+        assert_eq!(testbed.message(&create), "done");
     }
 
     #[test]

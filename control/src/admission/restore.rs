@@ -43,10 +43,10 @@ pub struct Restored {
     /// The bootstrap node. It is a new node, since the former machines may come back.
     pub node: NodeId,
     /// The bootstrap node's Raft member ID.
-    pub seat: RaftId,
+    pub member_id: RaftId,
 }
 
-/// Restores a backup with `bootstrap_node` as its only manager. The cluster epoch `incarnation` must exceed the
+/// Restores a backup with `bootstrap_node` as its only manager. The cluster epoch `epoch` must exceed the
 /// backup's. The former nodes stay in the cluster, outside the Raft group, until they rejoin or are removed.
 ///
 /// # Errors
@@ -54,7 +54,7 @@ pub struct Restored {
 pub fn restore(
     backup: &State,
     bootstrap_node: &BootstrapNode,
-    incarnation: u64,
+    epoch: u64,
     now: Timestamp,
 ) -> Result<Restored, Rejection> {
     let cluster = backup.cluster().ok_or_else(no_cluster)?;
@@ -77,14 +77,13 @@ pub fn restore(
     let creation = node::build(node, number, Role::Manager, &join, at)?;
     let creation = Proposal { changes: vec![Change::CreateNode(Box::new(creation))], at };
     apply(&mut state, &creation)?;
-    let new_epoch =
-        membership::start_anew(&state, incarnation, node, &bootstrap_node.addr).ok_or_else(|| {
-            Rejection::FailedPrecondition("a restored cluster must have a later epoch than its backup".into())
-        })?;
+    let new_epoch = membership::start_anew(&state, epoch, node, &bootstrap_node.addr).ok_or_else(|| {
+        Rejection::FailedPrecondition("a restored cluster must have a later epoch than its backup".into())
+    })?;
     let changes = std::iter::once(new_epoch).chain(mark_former_nodes_suspect(&state)).collect();
     apply(&mut state, &Proposal { changes, at })?;
     let raft_id = state.node(node).and_then(|node| node.raft).ok_or_else(no_cluster)?;
-    Ok(Restored { state, node, seat: raft_id })
+    Ok(Restored { state, node, member_id: raft_id })
 }
 
 /// Marks the former nodes as suspect, because none of them knows the new manager. New connections then go to nodes
@@ -113,7 +112,7 @@ mod tests {
     use crate::testing::{Testbed, port, spec};
     use crate::time::Timestamp;
 
-    fn founder() -> BootstrapNode {
+    fn bootstrap_node() -> BootstrapNode {
         BootstrapNode {
             hostname: "fresh".into(),
             addr: "192.0.2.77:2377".into(),
@@ -129,8 +128,8 @@ mod tests {
         let service = testbed.service(spec("web", 2));
         testbed.tick();
         let before = testbed.state.clone();
-        let Restored { state, node, seat: raft_id } =
-            restore(&before, &founder(), 1 << 32, testbed.now).expect("a cluster");
+        let Restored { state, node, member_id: raft_id } =
+            restore(&before, &bootstrap_node(), 1 << 32, testbed.now).expect("a cluster");
 
         assert_eq!(state.service(service), before.service(service));
         assert_eq!(state.tasks().collect::<Vec<_>>(), before.tasks().collect::<Vec<_>>());
@@ -138,7 +137,7 @@ mod tests {
         assert_eq!(member(&state), member(&before));
         assert_eq!(state.nodes().count(), before.nodes().count() + 1);
         let cluster = state.cluster().expect("a cluster");
-        assert_eq!((cluster.incarnation, &cluster.tokens), (1 << 32, &before.cluster().unwrap().tokens));
+        assert_eq!((cluster.epoch, &cluster.tokens), (1 << 32, &before.cluster().unwrap().tokens));
         assert_eq!(state.managers(), 1, "those of before have no seat");
         assert_eq!(state.node(node).map(|node| (node.raft, node.addr.as_str())), {
             Some((Some(raft_id), "192.0.2.77:2377"))
@@ -154,7 +153,7 @@ mod tests {
         testbed.service(web);
         testbed.settle();
         let Restored { mut state, node, .. } =
-            restore(&testbed.state, &founder(), 1 << 32, testbed.now).expect("a cluster");
+            restore(&testbed.state, &bootstrap_node(), 1 << 32, testbed.now).expect("a cluster");
         let backends = |state: &State| {
             let table = endpoints::of(state, node);
             table.ports[0].backends.iter().map(|backend| backend.node).collect::<Vec<_>>()
@@ -173,7 +172,7 @@ mod tests {
         let mut testbed = Testbed::new();
         let backup = testbed.state.clone();
         let later: Vec<NodeId> = (0..5).map(|n| testbed.node(&format!("w{n}"), 64)).collect();
-        let restored = restore(&backup, &founder(), 1 << 32, Timestamp(0)).expect("a cluster");
+        let restored = restore(&backup, &bootstrap_node(), 1 << 32, Timestamp(0)).expect("a cluster");
         assert!(!later.contains(&restored.node));
         assert!(
             restored.state.index() > testbed.state.index() && restored.state.next_number() > RESTORE_OFFSET
@@ -183,11 +182,11 @@ mod tests {
 
     #[test]
     fn a_restored_cluster_needs_a_backup_and_a_later_incarnation() {
-        let nothing = restore(&State::default(), &founder(), 1 << 32, Timestamp(0));
+        let nothing = restore(&State::default(), &bootstrap_node(), 1 << 32, Timestamp(0));
         assert!(matches!(nothing, Err(Rejection::FailedPrecondition(_))), "{nothing:?}");
-        let same = restore(&Testbed::new().state, &founder(), 1, Timestamp(0));
+        let same = restore(&Testbed::new().state, &bootstrap_node(), 1, Timestamp(0));
         assert!(matches!(same, Err(Rejection::FailedPrecondition(_))), "{same:?}");
-        let nowhere = BootstrapNode { addr: "nowhere".into(), ..founder() };
+        let nowhere = BootstrapNode { addr: "nowhere".into(), ..bootstrap_node() };
         restore(&Testbed::new().state, &nowhere, 1 << 32, Timestamp(0)).expect_err("no address");
     }
 }

@@ -1,8 +1,8 @@
 //! Requests about services.
 
 use super::{
-    Admitted, Answer, Rejection, api_socket, content, dependencies, find_network, find_service, http, names,
-    no_cluster, out_of_sequence,
+    Admitted, Rejection, RequestResult, api_socket, content, dependencies, find_network, find_service, http,
+    names, no_cluster, out_of_sequence,
 };
 use super::{addresses, stop, validate};
 use crate::allocator;
@@ -51,7 +51,7 @@ pub(super) fn create(state: &State, spec: &ServiceSpec, networks: &[String], now
         rollout: Rollout::default(),
         pending: None,
     };
-    Ok((vec![Change::CreateService(Box::new(service))], Answer::Service(id)))
+    Ok((vec![Change::CreateService(Box::new(service))], RequestResult::Service(id)))
 }
 
 pub(super) fn update(
@@ -103,7 +103,7 @@ pub(super) fn scale(state: &State, text: &str, replicas: u32) -> Admitted {
 pub(super) fn remove(state: &State, text: &str) -> Admitted {
     let service = find_service(state, text)?;
     let change = Change::RemoveService { service: service.id, version: service.meta.version };
-    Ok((vec![change], Answer::Service(service.id)))
+    Ok((vec![change], RequestResult::Service(service.id)))
 }
 
 /// Rolls back to the previous spec, or to revision `to`.
@@ -143,9 +143,9 @@ pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> Admitted {
 
 pub(super) fn pause(state: &State, text: &str, pause: bool) -> Admitted {
     let service = find_service(state, text)?;
-    let (name, response) = (&service.spec.name, Answer::Service(service.id));
-    let refused = |what: &str| Err(Rejection::FailedPrecondition(format!("service {name} is not {what}")));
-    let Some(status) = service.update_status.clone() else { return refused("being updated") };
+    let (name, response) = (&service.spec.name, RequestResult::Service(service.id));
+    let rejected = |what: &str| Err(Rejection::FailedPrecondition(format!("service {name} is not {what}")));
+    let Some(status) = service.update_status.clone() else { return rejected("being updated") };
     let (now, message) = match (status.state, pause) {
         (UpdateState::Updating, true) => (UpdateState::Paused, "update paused by request"),
         (UpdateState::RollbackStarted, true) => (UpdateState::RollbackPaused, "rollback paused by request"),
@@ -153,8 +153,8 @@ pub(super) fn pause(state: &State, text: &str, pause: bool) -> Admitted {
         (UpdateState::RollbackPaused, false) => (UpdateState::RollbackStarted, "rollback in progress"),
         (state, true) if state.is_paused() => return Ok((Vec::new(), response)),
         (state, false) if state.is_moving() => return Ok((Vec::new(), response)),
-        (_, true) => return refused("being updated"),
-        (_, false) => return refused("paused in an update"),
+        (_, true) => return rejected("being updated"),
+        (_, false) => return rejected("paused in an update"),
     };
     let failed_task = if pause { None } else { status.failed_task.filter(|_| status.automatic) };
     let was = status.state;
@@ -165,7 +165,7 @@ pub(super) fn pause(state: &State, text: &str, pause: bool) -> Admitted {
 }
 
 pub(super) fn change(state: &State, service: &Service, spec: ServiceSpec) -> Admitted {
-    let response = Answer::Service(service.id);
+    let response = RequestResult::Service(service.id);
     names::check(state, &spec, Some(&service.spec))?;
     http::check(state, &spec, Some(&service.spec))?;
     let endpoint = endpoint(state, service.id, service.meta.number, &spec, &service.endpoint)?;
@@ -214,7 +214,7 @@ fn complete(
     addresses::validate(&spec)?;
     support::admits(state, &spec, before)?;
     addresses::check(state, &spec)?;
-    let is_standalone = spec.task.containers.iter().any(|container| container.profile.standalone);
+    let is_standalone = spec.task.containers.iter().any(|container| container.options.standalone);
     for id in &spec.task.networks {
         let network =
             state.network(*id).ok_or_else(|| Rejection::NotFound(format!("no such network: {id}")))?;

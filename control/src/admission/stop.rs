@@ -1,6 +1,6 @@
 //! Shortens the stop grace period of tasks, including those that are already stopping.
 
-use super::{Admitted, Answer, Rejection, find_service, service};
+use super::{Admitted, Rejection, RequestResult, find_service, service};
 use crate::ids::ServiceId;
 use crate::level;
 use crate::model::{Service, ServiceSpec};
@@ -23,19 +23,19 @@ pub(super) fn follow(state: &State, service: &Service, spec: &ServiceSpec) -> Op
 pub(super) fn remove(state: &State, text: &str, stop_grace: Duration) -> Admitted {
     let (mut changes, services) = match find_service(state, text) {
         Ok(found) => (service::remove(state, text)?.0, BTreeSet::from([found.id])),
-        Err(refused) => (Vec::new(), removed(state, text, refused)?),
+        Err(rejected) => (Vec::new(), removed(state, text, rejected)?),
     };
     changes.extend(services.iter().map(|service| Change::ShortenStop { service: *service, stop_grace }));
-    let response = services.last().map_or(Answer::Done, |service| Answer::Service(*service));
+    let response = services.last().map_or(RequestResult::Done, |service| RequestResult::Service(*service));
     Ok((changes, response))
 }
 
 /// The removed services with this name or id that still have tasks, or the given error if there are none.
-fn removed(state: &State, text: &str, refused: Rejection) -> Result<BTreeSet<ServiceId>, Rejection> {
+fn removed(state: &State, text: &str, rejected: Rejection) -> Result<BTreeSet<ServiceId>, Rejection> {
     let left = state.tasks().filter(|task| task.is_live() && state.service(task.service).is_none());
     let named = left.filter(|task| task.service_name == text || task.service.to_string() == text);
     let services: BTreeSet<ServiceId> = named.map(|task| task.service).collect();
-    if services.is_empty() { Err(refused) } else { Ok(services) }
+    if services.is_empty() { Err(rejected) } else { Ok(services) }
 }
 
 #[cfg(test)]
@@ -68,7 +68,7 @@ mod tests {
     }
 
     fn remove(testbed: &mut Testbed, stop_grace: Duration) -> String {
-        testbed.words(&Request::RemoveServiceWithin { service: "web".into(), stop_grace })
+        testbed.message(&Request::RemoveServiceWithin { service: "web".into(), stop_grace })
     }
 
     /// The grace period of each stopping task, in seconds.

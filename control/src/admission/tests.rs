@@ -11,36 +11,36 @@ fn create(spec: ServiceSpec) -> Request {
 }
 
 #[allow(clippy::needless_pass_by_value)]
-fn refused(change: impl FnOnce(&mut ServiceSpec), expected: Expect) {
+fn rejected(change: impl FnOnce(&mut ServiceSpec), expected: Expect) {
     let mut wanted = spec("web", 1);
     change(&mut wanted);
-    expected.assert_eq(&Testbed::new().words(&create(wanted)));
+    expected.assert_eq(&Testbed::new().message(&create(wanted)));
 }
 
 #[allow(clippy::needless_pass_by_value)]
 fn refused_task(change: impl FnOnce(&mut TaskSpec), expected: Expect) {
-    refused(|spec| change(Arc::make_mut(&mut spec.task)), expected);
+    rejected(|spec| change(Arc::make_mut(&mut spec.task)), expected);
 }
 
 #[rustfmt::skip]
 #[test]
 fn specs_that_could_not_be_right_are_refused() {
-    refused(|s| s.name = String::new(), expect!["Invalid: service name `` is not allowed: use 1 to 63 letters, digits, `-` and `_`, beginning and ending with a letter or digit"]);
-    refused(|s| s.name = "a b".into(), expect!["Invalid: service name `a b` is not allowed: use 1 to 63 letters, digits, `-` and `_`, beginning and ending with a letter or digit"]);
-    refused(|s| s.name = "-web".into(), expect!["Invalid: service name `-web` is not allowed: use 1 to 63 letters, digits, `-` and `_`, beginning and ending with a letter or digit"]);
-    refused(|s| s.name = "x".repeat(63), expect!["done"]);
-    refused(|s| s.mode = Mode::Replicated { replicas: 1_000_000 }, expect!["Invalid: replicas: 1000000 exceeds the maximum of 100000"]);
-    refused(|s| (s.mode, Arc::make_mut(&mut s.task).placement.max_per_node) = (Mode::Global, 1), expect!["Invalid: max replicas per node: not allowed for a global service, which runs one task on each node"]);
-    refused(|s| s.update.max_failure_permille = 1001, expect!["Invalid: update: the failure ratio must be between 0 and 1"]);
-    refused(|s| s.endpoint.ports = vec![port(Some(0), 80, PortMode::Ingress)], expect!["Invalid: publish: invalid port 0"]);
-    refused(|s| s.endpoint.ports = vec![port(None, 80, PortMode::Host)], expect!["done"]);
-    refused(|s| s.endpoint.ports = vec![port(Some(80), 80, PortMode::Ingress), port(Some(80), 81, PortMode::Host)], expect!["Invalid: publish: duplicate port 80"]);
-    refused(|s| (s.endpoint.mode, s.endpoint.ports) = (EndpointMode::Dnsrr, vec![port(Some(80), 80, PortMode::Ingress)]), expect!["Invalid: endpoint mode: a port published with mode ingress cannot be used with dnsrr; publish it with mode=host"]);
-    refused(|s| s.endpoint.ports = vec![PortSpec { protocol: Protocol::Udp, proxy_protocol: true, ..port(None, 53, PortMode::Ingress) }], expect!["Invalid: publish: port 53: the PROXY protocol requires TCP"]);
-    refused(|s| (s.endpoint.mode, s.endpoint.client_affinity) = (EndpointMode::Dnsrr, true), expect!["Invalid: client affinity: not supported with dnsrr, which has no virtual IP; clients pick a task themselves"]);
-    refused(|s| s.endpoint.allow = vec![allow("a b")], expect!["Invalid: allowed service name `a b` is not allowed: use 1 to 63 letters, digits, `-` and `_`, beginning and ending with a letter or digit"]);
-    refused(|s| s.endpoint.allow = vec![allow("api"), allow("api")], expect!["Invalid: allow from: duplicate entry api"]);
-    refused(|s| s.endpoint.aliases = BTreeMap::from([(crate::NetworkId(1), BTreeSet::new())]), expect!["Invalid: alias: the service is not attached to network 0000000000001"]);
+    rejected(|s| s.name = String::new(), expect!["Invalid: service name `` is not allowed: use 1 to 63 letters, digits, `-` and `_`, beginning and ending with a letter or digit"]);
+    rejected(|s| s.name = "a b".into(), expect!["Invalid: service name `a b` is not allowed: use 1 to 63 letters, digits, `-` and `_`, beginning and ending with a letter or digit"]);
+    rejected(|s| s.name = "-web".into(), expect!["Invalid: service name `-web` is not allowed: use 1 to 63 letters, digits, `-` and `_`, beginning and ending with a letter or digit"]);
+    rejected(|s| s.name = "x".repeat(63), expect!["done"]);
+    rejected(|s| s.mode = Mode::Replicated { replicas: 1_000_000 }, expect!["Invalid: replicas: 1000000 exceeds the maximum of 100000"]);
+    rejected(|s| (s.mode, Arc::make_mut(&mut s.task).placement.max_per_node) = (Mode::Global, 1), expect!["Invalid: max replicas per node: not allowed for a global service, which runs one task on each node"]);
+    rejected(|s| s.update.max_failure_permille = 1001, expect!["Invalid: update: the failure ratio must be between 0 and 1"]);
+    rejected(|s| s.endpoint.ports = vec![port(Some(0), 80, PortMode::Ingress)], expect!["Invalid: publish: invalid port 0"]);
+    rejected(|s| s.endpoint.ports = vec![port(None, 80, PortMode::Host)], expect!["done"]);
+    rejected(|s| s.endpoint.ports = vec![port(Some(80), 80, PortMode::Ingress), port(Some(80), 81, PortMode::Host)], expect!["Invalid: publish: duplicate port 80"]);
+    rejected(|s| (s.endpoint.mode, s.endpoint.ports) = (EndpointMode::Dnsrr, vec![port(Some(80), 80, PortMode::Ingress)]), expect!["Invalid: endpoint mode: a port published with mode ingress cannot be used with dnsrr; publish it with mode=host"]);
+    rejected(|s| s.endpoint.ports = vec![PortSpec { protocol: Protocol::Udp, proxy_protocol: true, ..port(None, 53, PortMode::Ingress) }], expect!["Invalid: publish: port 53: the PROXY protocol requires TCP"]);
+    rejected(|s| (s.endpoint.mode, s.endpoint.client_affinity) = (EndpointMode::Dnsrr, true), expect!["Invalid: client affinity: not supported with dnsrr, which has no virtual IP; clients pick a task themselves"]);
+    rejected(|s| s.endpoint.allow = vec![allow("a b")], expect!["Invalid: allowed service name `a b` is not allowed: use 1 to 63 letters, digits, `-` and `_`, beginning and ending with a letter or digit"]);
+    rejected(|s| s.endpoint.allow = vec![allow("api"), allow("api")], expect!["Invalid: allow from: duplicate entry api"]);
+    rejected(|s| s.endpoint.aliases = BTreeMap::from([(crate::NetworkId(1), BTreeSet::new())]), expect!["Invalid: alias: the service is not attached to network 0000000000001"]);
     refused_task(|t| t.containers.clear(), expect!["Invalid: a service needs a container image"]);
     refused_task(|t| t.containers[0].image = " ".into(), expect!["Invalid: a service needs a container image of at most 512 characters"]);
     refused_task(|t| t.containers.push(ContainerSpec::new("other")), expect!["Invalid: multiple containers in a task are not supported yet"]);
@@ -128,7 +128,7 @@ fn a_service_without_networks_joins_the_default_one_and_has_an_address_at_once()
 fn names_are_taken_once() {
     let mut testbed = Testbed::new();
     testbed.service(spec("web", 1));
-    let message = testbed.words(&create(spec("web", 1)));
+    let message = testbed.message(&create(spec("web", 1)));
     assert!(message.starts_with("AlreadyExists: a service named web already exists ("), "{message}");
 }
 
@@ -140,10 +140,10 @@ fn ports_conflict_with_their_holder_named_and_stay_over_updates() {
     let id = testbed.service(web.clone());
     let mut other = spec("other", 1);
     other.endpoint.ports = vec![port(Some(8080), 80, PortMode::Host)];
-    let message = testbed.words(&create(other.clone()));
+    let message = testbed.message(&create(other.clone()));
     assert_eq!(message, "FailedPrecondition: port 8080 is already in use by service web");
     other.endpoint.ports = vec![port(Some(30_000), 80, PortMode::Ingress)];
-    let message = testbed.words(&create(other));
+    let message = testbed.message(&create(other));
     assert_eq!(message, "FailedPrecondition: port 30000 is already in use by service web");
 
     let before = testbed.state.service(id).expect("it exists").endpoint.clone();
@@ -162,7 +162,7 @@ fn a_port_of_the_daemons_is_not_published() {
     for protocol in [Protocol::Tcp, Protocol::Udp] {
         web.endpoint.ports = vec![PortSpec { protocol, ..port(Some(2377), 80, PortMode::Ingress) }];
         assert_eq!(
-            testbed.words(&create(web.clone())),
+            testbed.message(&create(web.clone())),
             "FailedPrecondition: port 2377 is already in use by the daemon of node m1 (192.0.2.1:2377); publish another port"
         );
     }
@@ -175,7 +175,7 @@ fn a_port_of_the_daemons_is_not_published() {
     assert_eq!(ports[1].published, 30_001, "30000 is the daemon's");
     testbed.alter(m1, |node| node.addr = "192.0.2.1:2377".into());
     let scale = Request::ScaleService { service: "web".into(), replicas: 2 };
-    assert_eq!(testbed.words(&scale), "done", "it keeps what it has");
+    assert_eq!(testbed.message(&scale), "done", "it keeps what it has");
 }
 
 #[test]
@@ -184,9 +184,9 @@ fn a_service_is_not_renamed_and_not_updated_out_of_sequence() {
     testbed.service(spec("web", 1));
     let update =
         |spec, version| Request::UpdateService { service: "web".into(), version, spec, networks: vec![] };
-    let message = testbed.words(&update(spec("net", 1), None));
+    let message = testbed.message(&update(spec("net", 1), None));
     assert!(message.starts_with("Invalid: service web cannot be renamed"), "{message}");
-    let message = testbed.words(&update(spec("web", 2), Some(1)));
+    let message = testbed.message(&update(spec("web", 2), Some(1)));
     assert!(message.starts_with("Conflict: update out of sequence"), "{message}");
 }
 
@@ -196,7 +196,7 @@ fn an_update_without_differences_is_not_a_change() {
     let id = testbed.service(spec("web", 1));
     let request = Request::ScaleService { service: "web".into(), replicas: 1 };
     let (changes, response) = admit(&testbed.state, &request, testbed.now).expect("a good number");
-    assert_eq!((changes, response), (vec![], Answer::Service(id)));
+    assert_eq!((changes, response), (vec![], RequestResult::Service(id)));
 }
 
 #[test]
@@ -235,9 +235,9 @@ fn a_name_wins_over_the_beginning_of_an_id_and_ambiguity_is_refused() {
         .iter()
         .map(|id| &id[..1])
         .find(|c| *c != first && ids.iter().filter(|id| id.starts_with(*c)).count() > 1);
-    let refused =
+    let rejected =
         find_service(&testbed.state, twice.expect("40 ids share first letters")).expect_err("ambiguous");
-    assert!(refused.to_string().contains("is ambiguous"), "{refused}");
+    assert!(rejected.to_string().contains("is ambiguous"), "{rejected}");
 }
 
 #[test]
@@ -250,7 +250,7 @@ fn tokens_decide_the_role_and_rotation_refuses_the_old_one() {
     };
     let (worker, manager, new) = ("w".repeat(16), "m".repeat(16), "n".repeat(16));
     for (secret, role) in [(&worker, Role::Worker), (&manager, Role::Manager)] {
-        let Ok(Answer::Node(id)) = testbed.ask(&join(secret)) else { panic!("a valid token") };
+        let Ok(RequestResult::Node(id)) = testbed.ask(&join(secret)) else { panic!("a valid token") };
         let node = testbed.state.node(id).expect("a member");
         assert_eq!(
             (node.role, node.availability, node.raft.is_some()),
@@ -258,14 +258,14 @@ fn tokens_decide_the_role_and_rotation_refuses_the_old_one() {
         );
     }
     for wrong in ["", "wrong"] {
-        assert!(testbed.words(&join(wrong)).starts_with("Denied: the join token is invalid"));
+        assert!(testbed.message(&join(wrong)).starts_with("Denied: the join token is invalid"));
     }
     testbed
         .ask(&Request::RotateToken { role: Role::Worker, secret: Secret(new.clone()) })
         .expect("a good secret");
-    assert!(testbed.words(&join(&worker)).starts_with("Denied"));
-    assert_eq!(testbed.words(&join(&new)), "done");
-    assert_eq!(testbed.words(&join(&manager)), "done");
+    assert!(testbed.message(&join(&worker)).starts_with("Denied"));
+    assert_eq!(testbed.message(&join(&new)), "done");
+    assert_eq!(testbed.message(&join(&manager)), "done");
 }
 
 #[test]
@@ -278,9 +278,9 @@ fn a_removed_node_cannot_come_back() {
         addr: "192.0.2.7:2377".into(),
         description: Description::default(),
     };
-    assert_eq!(testbed.words(&Request::OpenSession(session.clone())), "done");
+    assert_eq!(testbed.message(&Request::OpenSession(session.clone())), "done");
     testbed.ask(&Request::RemoveNode { node: "n1".into(), force: true }).expect("a worker");
-    let message = testbed.words(&Request::OpenSession(session));
+    let message = testbed.message(&Request::OpenSession(session));
     assert!(message.starts_with("Denied: node") && message.contains("was removed"), "{message}");
 }
 
@@ -294,12 +294,12 @@ fn a_node_is_not_reached_at_an_address_of_a_network_and_the_refusal_names_that()
         let (hostname, addr) = ("n1".into(), addr.into());
         Request::OpenSession(Session { node, hostname, addr, description: Description::default() })
     };
-    let message = testbed.words(&session(&within));
+    let message = testbed.message(&session(&within));
     assert!(
         message.starts_with("Invalid") && message.contains(&network.name) && message.contains(&within),
         "{message}"
     );
-    assert_eq!(testbed.words(&session("192.0.2.77:2377")), "done", "any other is followed");
+    assert_eq!(testbed.message(&session("192.0.2.77:2377")), "done", "any other is followed");
     assert_eq!(testbed.state.node(node).expect("it is there").addr, "192.0.2.77:2377");
 }
 
@@ -307,8 +307,8 @@ fn a_node_is_not_reached_at_an_address_of_a_network_and_the_refusal_names_that()
 fn addresses_that_nobody_could_reach_are_refused() {
     for addr in ["0.0.0.0:2377", "[::]:2377", "192.0.2.1:0", "192.0.2.1", "here:2377", ""] {
         let init = Init { addr: addr.into(), ..crate::testing::init() };
-        let refused = super::init(&State::default(), &init, Timestamp(0)).expect_err(addr);
-        assert!(matches!(refused, Rejection::Invalid(_)), "{addr}: {refused}");
+        let rejected = super::init(&State::default(), &init, Timestamp(0)).expect_err(addr);
+        assert!(matches!(rejected, Rejection::Invalid(_)), "{addr}: {rejected}");
     }
 }
 
@@ -324,19 +324,19 @@ fn networks_get_their_own_subnets_and_are_removed_only_unused() {
     let Request::CreateService { spec, .. } = wanted else { panic!("just made") };
     testbed.ask(&Request::CreateService { spec, networks: vec!["blue".into()] }).expect("blue exists");
     assert_eq!(
-        testbed.words(&Request::RemoveNetwork { network: "blue".into() }),
+        testbed.message(&Request::RemoveNetwork { network: "blue".into() }),
         "FailedPrecondition: network blue is in use by service web"
     );
     assert!(
-        testbed.words(&Request::RemoveNetwork { network: "default".into() }).contains("cannot be removed")
+        testbed.message(&Request::RemoveNetwork { network: "default".into() }).contains("cannot be removed")
     );
-    assert_eq!(testbed.words(&Request::RemoveNetwork { network: "green".into() }), "done");
-    assert_eq!(testbed.words(&network("green")), "done");
+    assert_eq!(testbed.message(&Request::RemoveNetwork { network: "green".into() }), "done");
+    assert_eq!(testbed.message(&network("green")), "done");
     let overlapping = NetworkSpec { subnet: "10.0.0.0/9".parse().ok(), ..NetworkSpec::new("wide") };
-    let message = testbed.words(&Request::CreateNetwork(overlapping));
+    let message = testbed.message(&Request::CreateNetwork(overlapping));
     assert!(message.starts_with("FailedPrecondition: subnet 10.0.0.0/9 overlaps with network"), "{message}");
     let loopback = NetworkSpec { subnet: "127.0.0.0/24".parse().ok(), ..NetworkSpec::new("lo") };
-    assert!(testbed.words(&Request::CreateNetwork(loopback)).contains("is reserved"));
+    assert!(testbed.message(&Request::CreateNetwork(loopback)).contains("is reserved"));
 }
 
 #[test]
@@ -355,7 +355,7 @@ fn no_network_has_a_nodes_own_address() {
         ("10.1.0.8/29", "done"),
     ] {
         let spec = NetworkSpec { subnet: subnet.parse().ok(), ..NetworkSpec::new("green") };
-        assert_eq!(testbed.words(&Request::CreateNetwork(spec)), message);
+        assert_eq!(testbed.message(&Request::CreateNetwork(spec)), message);
     }
 }
 
@@ -428,7 +428,7 @@ fn a_pool_can_run_out_and_a_network_too() {
     assert_eq!(placed, 4, "eight addresses: network, router, broadcast, virtual, and four");
     let note = testbed.tasks(service).pop().expect("nine tasks").note.clone();
     assert_eq!(note, "network small has no free address left in 10.9.0.0/29");
-    let message = testbed.words(&join("db"));
+    let message = testbed.message(&join("db"));
     assert_eq!(message, "FailedPrecondition: network small has no free address left in 10.9.0.0/29");
 }
 
@@ -437,11 +437,11 @@ fn settings_are_checked() {
     let mut testbed = Testbed::new();
     let set = |settings| Request::UpdateSettings { version: None, settings };
     let short = Settings { cert_expiry: Duration::from_secs(60), ..Settings::default() };
-    assert!(testbed.words(&set(short)).contains("at least an hour"));
+    assert!(testbed.message(&set(short)).contains("at least an hour"));
     let none = Settings { address_pools: vec![], ..Settings::default() };
-    assert!(testbed.words(&set(none)).contains("at least one address pool"));
+    assert!(testbed.message(&set(none)).contains("at least one address pool"));
     let good = Settings { task_history_limit: 0, ..Settings::default() };
-    assert_eq!(testbed.words(&set(good)), "done");
+    assert_eq!(testbed.message(&set(good)), "done");
 }
 
 #[test]

@@ -239,7 +239,7 @@ fn container(spec: &ContainerSpec) -> Result<(), Rejection> {
         ));
     }
     health(spec)?;
-    profile::check(&spec.profile)?;
+    profile::check(&spec.options)?;
     mounts(&spec.mounts)?;
     files::check(spec)
 }

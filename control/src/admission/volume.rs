@@ -1,6 +1,6 @@
 //! Requests about volumes.
 
-use super::{Admitted, Answer, Rejection, find_node};
+use super::{Admitted, Rejection, RequestResult, find_node};
 use crate::ids::NodeId;
 use crate::level;
 use crate::model::{
@@ -71,7 +71,7 @@ pub(super) fn change(state: &State, name: &str, action: &VolumeAction, now: Time
         }
         VolumeAction::RemoveStale => remove_stale(state, &listed, volume)?,
     };
-    Ok((changes, Answer::Done))
+    Ok((changes, RequestResult::Done))
 }
 
 fn begin_move(

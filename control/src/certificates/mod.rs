@@ -183,7 +183,7 @@ pub fn waits_for(state: &State, host: &str, now: Timestamp) -> Option<String> {
     let own = state.certificate(host).map(|record| free_at(&record.ordered, HOST_ORDERS_MAX, DAY));
     match closing {
         _ if issuer_of(state, host) == Some(Issuer::Internal) => None,
-        Some(failure) => Some(format!("the CA has paused all orders: {}", failure.words)),
+        Some(failure) => Some(format!("the CA has paused all orders: {}", failure.message)),
         None if next_order_at(state) > now => {
             Some(format!("the cluster has placed {ORDERS_MAX} orders in 3 hours"))
         }

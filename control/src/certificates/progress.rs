@@ -3,7 +3,7 @@
 use super::DAY;
 use crate::ids::{ContentId, PayloadId};
 use crate::level;
-use crate::model::{CertificateOrder, ChallengeAnswer, HostCertificate, OrderFailure};
+use crate::model::{CertificateOrder, ChallengeResponse, HostCertificate, OrderFailure};
 use crate::state::Change;
 use crate::time::Timestamp;
 use std::ops::Range;
@@ -31,7 +31,7 @@ const SHORT_LIVED: Duration = Duration::from_secs(10 * 24 * 3600);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OrderError {
     /// The error message.
-    pub words: String,
+    pub message: String,
     /// How long the CA has asked to wait before retrying, if it has.
     pub pause: Option<Duration>,
     /// Whether the CA has invalidated the order, so that the next attempt needs a new one.
@@ -66,10 +66,10 @@ impl HostCertificate {
     }
 
     /// The CA has accepted the order, and will validate these challenge responses.
-    pub fn accept(mut self, url: &str, answers: Vec<ChallengeAnswer>) -> Self {
+    pub fn accept(mut self, url: &str, challenge_responses: Vec<ChallengeResponse>) -> Self {
         if let Some(order) = &mut self.order {
             order.url = url.to_owned();
-            order.answers = answers;
+            order.challenge_responses = challenge_responses;
         }
         self
     }
@@ -88,8 +88,8 @@ impl HostCertificate {
             since,
             at: now,
             count,
-            words: error
-                .words
+            message: error
+                .message
                 .chars()
                 .map(|c| if c.is_control() { ' ' } else { c })
                 .take(REASON_MAX)

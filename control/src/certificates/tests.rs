@@ -1,8 +1,8 @@
 use super::*;
-use crate::admission::{Answer, Request};
+use crate::admission::{Request, RequestResult};
 use crate::endpoints;
 use crate::ids::{ContentId, NodeId, PayloadId};
-use crate::model::{ChallengeAnswer, NodeStatus, Opaque, PortMode, Settings};
+use crate::model::{ChallengeResponse, NodeStatus, Opaque, PortMode, Settings};
 use crate::problems::problems;
 use crate::testing::{Testbed, port, spec};
 
@@ -36,18 +36,18 @@ fn record(testbed: &mut Testbed, host: &str, step: impl FnOnce(HostCertificate) 
     testbed.commit(vec![next.change()]).expect("nobody else writes");
 }
 
-fn answer(host: &str) -> ChallengeAnswer {
-    ChallengeAnswer { host: host.into(), token: "t".into(), text: "t.thumb".into(), by_tls: false }
+fn answer(host: &str) -> ChallengeResponse {
+    ChallengeResponse { host: host.into(), token: "t".into(), text: "t.thumb".into(), by_tls: false }
 }
 
 /// The challenge responses on a node that has applied the deltas since `before`.
-fn followed(before: &State, after: &State, node: NodeId) -> Vec<ChallengeAnswer> {
+fn followed(before: &State, after: &State, node: NodeId) -> Vec<ChallengeResponse> {
     let mut directory = endpoints::Directory::default();
     let record = endpoints::parts([], true).into_iter().map(|part| endpoints::whole(before, part));
-    for piece in record.chain(endpoints::between(before, after).into_values()) {
-        directory.follow(piece).expect("it fits");
+    for chunk in record.chain(endpoints::between(before, after).into_values()) {
+        directory.follow(chunk).expect("it fits");
     }
-    directory.table(node).answers
+    directory.table(node).challenge_responses
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn an_authority_that_wants_a_pause_gets_it_from_every_leader() {
     record(&mut testbed, "a.test", |known| known.fail(&OrderError { for_all: false, ..busy(10) }, now));
     assert_eq!(look(&testbed).hosts, ["b.test"], "the limit of one domain holds up no other");
     let renew = Request::RenewCertificates { hosts: vec!["a.test".into()] };
-    assert!(testbed.words(&renew).contains("allows the next order in 10 min"));
+    assert!(testbed.message(&renew).contains("allows the next order in 10 min"));
 }
 
 #[test]
@@ -146,7 +146,8 @@ fn a_host_is_checked_at_a_port_that_gateways_have() {
 #[test]
 fn another_leader_goes_on_with_an_order() {
     let mut testbed = cluster(&["a.test"]);
-    let Ok(Answer::Payload(key)) = testbed.ask(&Request::AddPayload(Opaque(b"key".as_slice().into()))) else {
+    let Ok(RequestResult::Payload(key)) = testbed.ask(&Request::AddPayload(Opaque(b"key".as_slice().into())))
+    else {
         panic!("no payload");
     };
     let now = testbed.now;
@@ -156,7 +157,7 @@ fn another_leader_goes_on_with_an_order() {
     assert_eq!(look(&testbed).hosts, ["a.test"]);
 
     let node = testbed.state.nodes().find(|node| node.hostname == "n1").expect("a node").id;
-    assert_eq!(endpoints::of(&testbed.state, node).answers, [answer("a.test")]);
+    assert_eq!(endpoints::of(&testbed.state, node).challenge_responses, [answer("a.test")]);
     assert_eq!(followed(&before, &testbed.state, node), [answer("a.test")]);
 
     let stale = HostCertificate::new("a.test").begin(PayloadId(1), now).change();
@@ -170,7 +171,7 @@ fn another_leader_goes_on_with_an_order() {
     assert!(followed(&before, &testbed.state, node).is_empty());
     testbed.tick();
     assert!(testbed.state.payload(key).is_none());
-    assert!(endpoints::of(&testbed.state, node).answers.is_empty());
+    assert!(endpoints::of(&testbed.state, node).challenge_responses.is_empty());
 }
 
 #[test]
@@ -303,26 +304,26 @@ fn a_host_without_a_route_is_forgotten_when_its_certificate_has_expired() {
 #[test]
 fn failures_are_shown_at_once_without_a_certificate_and_after_days_with_one() {
     let mut testbed = cluster(&["a.test"]);
-    let error = OrderError { words: "no address".into(), ..OrderError::default() };
-    let told = |testbed: &Testbed| -> Vec<String> {
+    let error = OrderError { message: "no address".into(), ..OrderError::default() };
+    let output = |testbed: &Testbed| -> Vec<String> {
         let all = problems(&testbed.state, testbed.now).into_iter();
-        all.filter(|problem| problem.command == "rswarm http ls").map(|problem| problem.words).collect()
+        all.filter(|problem| problem.command == "rswarm http ls").map(|problem| problem.message).collect()
     };
     let now = testbed.now;
     record(&mut testbed, "a.test", |known| known.fail(&error, now));
-    assert_eq!(told(&testbed), ["a.test has no certificate: no address; retrying in 2 min"]);
+    assert_eq!(output(&testbed), ["a.test has no certificate: no address; retrying in 2 min"]);
     let (expires_at, renew_at) = (now.after(9 * DAY), now);
     let (id, _) = secret(&mut testbed, Default::default());
     record(&mut testbed, "a.test", |known| known.issue(id, expires_at, renew_at, now));
     record(&mut testbed, "a.test", |known| known.fail(&error, now));
-    assert_eq!(told(&testbed), [""; 0]);
+    assert_eq!(output(&testbed), [""; 0]);
     let events = testbed.state.events().count();
     testbed.pass(3 * DAY);
     let now = testbed.now;
     record(&mut testbed, "a.test", |known| known.fail(&error, now));
-    let said =
+    let message =
         "the certificate for a.test expires in 6 days and cannot be renewed: no address; retrying in 4 min";
-    assert_eq!(told(&testbed), [said]);
+    assert_eq!(output(&testbed), [message]);
     let new: Vec<_> = testbed.state.events().skip(events).collect();
     assert_eq!(new.len(), 1);
     assert_eq!(new[0].attributes, [("certificate.a.test".to_owned(), "no address".to_owned())]);
@@ -337,15 +338,15 @@ fn the_name_of_a_secret_can_hold_each_host() {
 #[test]
 fn an_authority_has_a_url_that_nobody_can_forge() {
     let mut testbed = Testbed::new();
-    assert!(testbed.words(&acme(Acme::LETS_ENCRYPT)).contains("upgrade the others first"));
+    assert!(testbed.message(&acme(Acme::LETS_ENCRYPT)).contains("upgrade the others first"));
     testbed.upgrade();
     for server in [Acme::LETS_ENCRYPT, "https://ca.test:9000/acme", "http://127.0.0.1:14000/dir"] {
-        assert_eq!(testbed.words(&acme(server)), "done", "{server}");
+        assert_eq!(testbed.message(&acme(server)), "done", "{server}");
     }
     let hidden = "http://127.0.0.1:80@ca.test/dir";
     for server in ["", "ca.test", "http://ca.test/dir", hidden, "https://", "https://a b", "ftp://127.0.0.1/"]
     {
-        assert!(testbed.words(&acme(server)).contains("begins with https://"), "{server}");
+        assert!(testbed.message(&acme(server)).contains("begins with https://"), "{server}");
     }
 }
 
@@ -423,13 +424,16 @@ fn a_command_runs_on_a_node_that_is_heard() {
 }
 
 fn secret(testbed: &mut Testbed, labels: crate::model::Labels) -> (ContentId, PayloadId) {
-    let Ok(Answer::Payload(payload)) = testbed.ask(&Request::AddPayload(Opaque(b"x".as_slice().into())))
+    let Ok(RequestResult::Payload(payload)) =
+        testbed.ask(&Request::AddPayload(Opaque(b"x".as_slice().into())))
     else {
         panic!("no payload");
     };
     let (kind, name) = (crate::model::ContentKind::Secret, "x".to_owned());
     let secret = crate::admission::ContentSpec { kind, name, labels, template: false, payload };
-    let Ok(Answer::Content(id)) = testbed.ask(&Request::CreateContent(secret)) else { panic!("no secret") };
+    let Ok(RequestResult::Content(id)) = testbed.ask(&Request::CreateContent(secret)) else {
+        panic!("no secret")
+    };
     (id, payload)
 }
 

@@ -20,7 +20,7 @@ fn listed(testbed: &Testbed) -> Vec<String> {
     let found = problems(&testbed.state, testbed.now).into_iter();
     let of_hosts = found.filter(|problem| problem.kind >= Kind::Disk);
     of_hosts
-        .map(|problem| format!("{} {}: {}", problem.kind, problem.subject.name(), problem.words))
+        .map(|problem| format!("{} {}: {}", problem.kind, problem.subject.name(), problem.message))
         .collect()
 }
 

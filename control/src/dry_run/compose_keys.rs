@@ -225,14 +225,14 @@ impl Entries<'_> {
             platforms: _,
             affinities,
             tolerations,
-            filling,
+            strategy,
         } = placement;
         self.items("deploy.placement.constraints", constraints);
         self.items("deploy.placement.preferences", preferences);
         self.set("deploy.placement.max_replicas_per_node", max_per_node);
         self.items("affinities", affinities.iter().map(|it| format!("{} {it}", dashed(&it.rule))));
         self.items("tolerations", tolerations);
-        self.maybe("filling", filling.as_ref().map(dashed));
+        self.maybe("filling", strategy.as_ref().map(dashed));
     }
 
     fn container(&mut self, container: &ContainerSpec, platforms: &[Platform]) {
@@ -256,7 +256,7 @@ impl Entries<'_> {
             health,
             keeps_unhealthy,
             readiness,
-            profile,
+            options: profile,
         } = container;
         self.all
             .push(Entry { detail: format!("{image_digest:?} {platforms:?}"), ..Entry::new("image", image) });
@@ -276,7 +276,7 @@ impl Entries<'_> {
         match test {
             HealthTest::Image => {}
             HealthTest::None => self.set("healthcheck.disable", true),
-            HealthTest::Probe(Probe::Command(words)) => self.command("healthcheck.test", words),
+            HealthTest::Probe(Probe::Command(message)) => self.command("healthcheck.test", message),
             HealthTest::Probe(probe) => self.command("healthcheck.test", &[probe.to_string()]),
         }
         let times = [("interval", interval), ("timeout", timeout), ("start_period", start_period)];
@@ -292,12 +292,12 @@ impl Entries<'_> {
                 &format!("{readiness:?}"),
             );
         }
-        self.profile(profile);
+        self.options(profile);
     }
 
-    fn profile(&mut self, profile: &Profile) {
+    fn options(&mut self, profile: &RuntimeOptions) {
         // The API socket role is shown as the label that requests it.
-        let Profile {
+        let RuntimeOptions {
             replaces_any_socket: _,
             groups,
             stdin,

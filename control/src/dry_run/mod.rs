@@ -13,7 +13,7 @@ mod warnings;
 
 pub use warnings::warnings;
 
-use crate::admission::{Answer, Rejection, Request, admit};
+use crate::admission::{Rejection, Request, RequestResult, admit};
 use crate::convergence;
 use crate::ids::{NodeId, ServiceId};
 use crate::model::{Meta, Mode, Network, Node, Resources, Service, ServiceSpec, Task};
@@ -83,7 +83,11 @@ pub struct PeakReservation {
 }
 
 /// The result of a request.
-pub fn simulate(state: &State, request: &Request, now: Timestamp) -> Result<(Outcome, Answer), Rejection> {
+pub fn simulate(
+    state: &State,
+    request: &Request,
+    now: Timestamp,
+) -> Result<(Outcome, RequestResult), Rejection> {
     let (changes, response) = admit(state, request, now)?;
     let mut simulation = Simulation::new(state, now);
     if !changes.is_empty() {

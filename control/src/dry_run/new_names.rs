@@ -51,12 +51,12 @@ mod tests {
             services: vec![service],
             ..DeclaredSet::default()
         };
-        let ask = Request::ApplySet(set);
-        let (planned, _) = simulate(&testbed.state, &ask, testbed.now).expect("it is admitted");
+        let request = Request::ApplySet(set);
+        let (planned, _) = simulate(&testbed.state, &request, testbed.now).expect("it is admitted");
         testbed.service(spec("other", 0));
-        let (now, _) = simulate(&testbed.state, &ask, testbed.now).expect("it is admitted");
+        let (now, _) = simulate(&testbed.state, &request, testbed.now).expect("it is admitted");
         assert_eq!(planned.moved(&now), None);
-        let told = now.differences.iter().find(|difference| difference.path == "task.networks[0]");
-        assert_eq!(told.map(|told| told.after.as_str()), Some("back"));
+        let report = now.differences.iter().find(|difference| difference.path == "task.networks[0]");
+        assert_eq!(report.map(|report| report.after.as_str()), Some("back"));
     }
 }

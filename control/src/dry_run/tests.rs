@@ -3,7 +3,7 @@ use crate::admission::NodeUpdate;
 use crate::model::{Availability, Mode, UpdateOrder};
 use crate::testing::{MIB, Testbed, port, spec, with_task};
 
-fn words(outcome: &Outcome) -> Vec<String> {
+fn message(outcome: &Outcome) -> Vec<String> {
     outcome
         .places
         .iter()
@@ -45,7 +45,7 @@ fn every_changed_field_is_reported_by_its_path() {
     new.endpoint.ports.push(port(Some(80), 8080, crate::model::PortMode::Ingress));
     new.update.order = UpdateOrder::StartFirst;
     let differences = difference::between("service web", Some(&old), Some(&new));
-    let told: Vec<String> = differences.iter().map(ToString::to_string).collect();
+    let output: Vec<String> = differences.iter().map(ToString::to_string).collect();
     for expected in [
         "~ service web: mode.replicas 2 → 5",
         "~ service web: task.containers[0].image \"demo\" → \"demo:2\\n\"",
@@ -54,10 +54,13 @@ fn every_changed_field_is_reported_by_its_path() {
         "~ service web: update.order StopFirst → StartFirst",
         "+ service web: endpoint.ports[0].target 8080",
     ] {
-        assert!(told.contains(&expected.to_owned()), "{expected} is not in {told:#?}");
+        assert!(output.contains(&expected.to_owned()), "{expected} is not in {output:#?}");
     }
-    assert!(told.iter().any(|line| line.contains("max_attempts") && line.contains("3")), "{told:#?}");
-    assert!(told.iter().any(|line| line.contains("labels.") && line.ends_with("\"1\" → \"2\"")), "{told:#?}");
+    assert!(output.iter().any(|line| line.contains("max_attempts") && line.contains("3")), "{output:#?}");
+    assert!(
+        output.iter().any(|line| line.contains("labels.") && line.ends_with("\"1\" → \"2\"")),
+        "{output:#?}"
+    );
     assert_eq!(difference::between("service web", Some(&old), Some(&old)), []);
 }
 
@@ -67,9 +70,9 @@ fn a_dry_run_changes_nothing_and_repeats_its_result() {
     testbed.service(spec("web", 3));
     run(&mut testbed);
     let before = testbed.state.clone();
-    let ask = Request::ScaleService { service: "web".into(), replicas: 1 };
-    let (once, _) = simulate(&testbed.state, &ask, testbed.now).expect("valid");
-    let (again, _) = simulate(&testbed.state, &ask, testbed.now).expect("valid");
+    let request = Request::ScaleService { service: "web".into(), replicas: 1 };
+    let (once, _) = simulate(&testbed.state, &request, testbed.now).expect("valid");
+    let (again, _) = simulate(&testbed.state, &request, testbed.now).expect("valid");
     assert_eq!(once, again);
     assert_eq!(testbed.state, before);
     assert_eq!(once.places.iter().filter(|placement| placement.fate == SlotChange::Stops).count(), 2);
@@ -89,7 +92,7 @@ fn a_drain_lists_the_new_places_of_its_tasks_and_the_reservations_meanwhile() {
     let drain =
         Request::UpdateNode(NodeUpdate { node: node.to_string(), availability, ..NodeUpdate::default() });
     let (outcome, _) = simulate(&testbed.state, &drain, testbed.now).expect("valid");
-    let moves = words(&outcome).into_iter().filter(|line| line.contains("n1→n2 Replaced")).count();
+    let moves = message(&outcome).into_iter().filter(|line| line.contains("n1→n2 Replaced")).count();
     assert_eq!(moves, 1, "{outcome:#?}");
     assert!(outcome.settled);
     let peak = |name: &str| outcome.peaks.iter().find(|peak| peak.node == name).expect("it is touched");
@@ -107,11 +110,11 @@ fn a_drain_lists_the_new_places_of_its_tasks_and_the_reservations_meanwhile() {
 fn a_task_without_room_is_reported() {
     let mut testbed = testbed(1, 64);
     let big = with_task(spec("big", 2), |task| task.resources.reservations.memory_bytes = 40 * MIB);
-    let ask = Request::CreateService { spec: big, networks: vec![] };
+    let request = Request::CreateService { spec: big, networks: vec![] };
     run(&mut testbed);
-    let (outcome, _) = simulate(&testbed.state, &ask, testbed.now).expect("valid");
+    let (outcome, _) = simulate(&testbed.state, &request, testbed.now).expect("valid");
     assert!(!outcome.settled);
-    assert_eq!(words(&outcome), ["big.1 →n1 Starts", "big.2 → Starts"]);
+    assert_eq!(message(&outcome), ["big.1 →n1 Starts", "big.2 → Starts"]);
     assert!(outcome.places[1].note.contains("insufficient memory on 1 node"), "{outcome:?}");
 }
 
@@ -120,14 +123,14 @@ fn a_plan_names_changes_made_since() {
     let mut testbed = testbed(3, 64);
     testbed.service(spec("web", 2));
     run(&mut testbed);
-    let ask = Request::ScaleService { service: "web".into(), replicas: 3 };
-    let (planned, _) = simulate(&testbed.state, &ask, testbed.now).expect("valid");
+    let request = Request::ScaleService { service: "web".into(), replicas: 3 };
+    let (planned, _) = simulate(&testbed.state, &request, testbed.now).expect("valid");
     // An irrelevant change makes no difference.
     let labels_add = [("a".to_owned(), "b".to_owned())].into();
     testbed
         .ask(&Request::UpdateNode(NodeUpdate { node: "n1".into(), labels_add, ..NodeUpdate::default() }))
         .expect("a member");
-    let (now, _) = simulate(&testbed.state, &ask, testbed.now).expect("valid");
+    let (now, _) = simulate(&testbed.state, &request, testbed.now).expect("valid");
     assert_eq!(planned.moved(&now), None);
     // The node on which the task would have been placed is paused.
     let goes = planned
@@ -141,7 +144,7 @@ fn a_plan_names_changes_made_since() {
     testbed
         .ask(&Request::UpdateNode(NodeUpdate { node: goes.clone(), availability, ..NodeUpdate::default() }))
         .expect("a member");
-    let (now, _) = simulate(&testbed.state, &ask, testbed.now).expect("valid");
+    let (now, _) = simulate(&testbed.state, &request, testbed.now).expect("valid");
     let moved = planned.moved(&now).expect("it matters");
     assert!(
         moved.starts_with("web.3 would be placed on n") && moved.ends_with(&format!("instead of {goes}")),
@@ -149,7 +152,7 @@ fn a_plan_names_changes_made_since() {
     );
     // Another user has scaled the service.
     testbed.scale("web", 4);
-    let (now, _) = simulate(&testbed.state, &ask, testbed.now).expect("valid");
+    let (now, _) = simulate(&testbed.state, &request, testbed.now).expect("valid");
     let moved = planned.moved(&now).expect("it matters");
     assert!(moved.starts_with("its changes are no longer the same"), "{moved}");
 }

@@ -57,10 +57,10 @@ mod tests {
         testbed.service(with_data("db"));
         testbed.tick();
         let create = |spec| Request::CreateService { spec, networks: Vec::new() };
-        let told = |spec| warnings(&testbed.state, &create(spec), testbed.now);
-        assert_eq!(told(with_data("backup")), ["service db also writes to volume data"]);
-        assert_eq!(told(spec("web", 1)), [""; 0]);
-        assert_eq!(told(with_data("db")), [""; 0], "the name is taken");
+        let report = |spec| warnings(&testbed.state, &create(spec), testbed.now);
+        assert_eq!(report(with_data("backup")), ["service db also writes to volume data"]);
+        assert_eq!(report(spec("web", 1)), [""; 0]);
+        assert_eq!(report(with_data("db")), [""; 0], "the name is taken");
         assert!(testbed.state.service_named("backup").is_none(), "nothing has changed");
     }
 }

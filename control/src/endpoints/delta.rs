@@ -10,7 +10,7 @@ use crate::diff::sides;
 use crate::http::{self, HttpSource};
 use crate::ids::{NetworkId, ServiceId, TaskId};
 use crate::model::{
-    ChallengeAnswer, Health, Labels, Network, Node, NodeStatus, Observed, Service, Slot, Task,
+    ChallengeResponse, Health, Labels, Network, Node, NodeStatus, Observed, Service, Slot, Task,
 };
 use crate::state::{Owner, State};
 use imbl::ordmap::DiffItem;
@@ -22,14 +22,14 @@ use std::sync::Arc;
 #[derive(Clone, Debug, PartialEq)]
 pub enum PartDelta {
     /// The delta of [`Part::Nodes`].
-    Nodes(NodesNews),
+    Nodes(NodesDelta),
     /// The delta of any other part.
-    Section(Part, SectionNews),
+    Section(Part, SectionDelta),
 }
 
 /// The delta of the nodes.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct NodesNews {
+pub struct NodesDelta {
     /// Whether this is a full snapshot that replaces all previous entries.
     pub whole: bool,
     /// New and changed nodes.
@@ -40,7 +40,7 @@ pub struct NodesNews {
 
 /// The delta of a part that holds services and tasks.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct SectionNews {
+pub struct SectionDelta {
     /// Whether this is a full snapshot that replaces all previous entries.
     pub whole: bool,
     /// The network that the part describes, if any. Set only in a full snapshot, or if the network has changed.
@@ -56,7 +56,7 @@ pub struct SectionNews {
     /// Removed tasks.
     pub rows_gone: Vec<NetworkAddress>,
     /// New ACME HTTP-01 challenge responses.
-    pub answers: Vec<ChallengeAnswer>,
+    pub challenge_responses: Vec<ChallengeResponse>,
     /// The tokens of challenge responses that are no longer needed.
     pub answers_gone: Vec<String>,
 }
@@ -66,8 +66,8 @@ impl Directory {
     ///
     /// # Errors
     /// If the delta refers to an unknown entry. The directory is then unusable until it has been sent in full again.
-    pub fn follow(&mut self, piece: PartDelta) -> Result<(), Mismatch> {
-        match piece {
+    pub fn follow(&mut self, chunk: PartDelta) -> Result<(), Mismatch> {
+        match chunk {
             PartDelta::Nodes(delta) => {
                 if delta.whole {
                     self.nodes.clear();
@@ -94,7 +94,7 @@ impl Directory {
 }
 
 impl Section {
-    fn follow(&mut self, delta: SectionNews) -> Result<(), Mismatch> {
+    fn follow(&mut self, delta: SectionDelta) -> Result<(), Mismatch> {
         if let Some(network) = delta.network {
             self.network = Some(network);
         }
@@ -107,9 +107,10 @@ impl Section {
         }
         self.rows.extend(delta.rows);
         for token in &delta.answers_gone {
-            self.answers.remove(token);
+            self.challenge_responses.remove(token);
         }
-        self.answers.extend(delta.answers.into_iter().map(|answer| (answer.token.clone(), answer)));
+        self.challenge_responses
+            .extend(delta.challenge_responses.into_iter().map(|response| (response.token.clone(), response)));
         for (key, standing) in delta.turned {
             self.rows.get_mut(&key).ok_or(Mismatch)?.standing = standing;
         }
@@ -164,20 +165,20 @@ pub fn whole(state: &State, part: Part) -> PartDelta {
     let id = match part {
         Part::Nodes => {
             let places = state.nodes().map(|node| (node.meta.number, node_entry(node))).collect();
-            return PartDelta::Nodes(NodesNews { whole: true, places, gone: Vec::new() });
+            return PartDelta::Nodes(NodesDelta { whole: true, places, gone: Vec::new() });
         }
         Part::Published => None,
         Part::Network(network) => Some(network),
     };
     let services = state.services().filter_map(|service| Some((service.id, reached(state, service, part)?)));
-    let mut delta = SectionNews {
+    let mut delta = SectionDelta {
         whole: true,
         network: id.and_then(|id| state.network(id)).cloned(),
         services: services.collect(),
-        ..SectionNews::default()
+        ..SectionDelta::default()
     };
     if part == Part::Published {
-        delta.answers = answers(state).into_values().cloned().collect();
+        delta.challenge_responses = challenge_responses(state).into_values().cloned().collect();
     }
     for network in state.networks().filter(|network| id.is_none_or(|id| id == network.id)) {
         for (address, _) in state.owners_in(network.id) {
@@ -190,7 +191,7 @@ pub fn whole(state: &State, part: Part) -> PartDelta {
 
 /// The deltas between two states. Unchanged parts are omitted.
 pub fn between(before: &State, after: &State) -> BTreeMap<Part, PartDelta> {
-    let mut nodes = NodesNews::default();
+    let mut nodes = NodesDelta::default();
     let mut sections = Sections::default();
     // Addresses whose task entries may have changed.
     let mut addresses: BTreeSet<(NetworkId, Ipv4Addr)> = BTreeSet::new();
@@ -243,7 +244,7 @@ pub fn between(before: &State, after: &State) -> BTreeMap<Part, PartDelta> {
         }
     }
     if !before.shares_certificates_with(after) {
-        sections.note_answers(&answers(before), &answers(after));
+        sections.note_answers(&challenge_responses(before), &challenge_responses(after));
     }
     for change in before.all_tasks().diff(after.all_tasks()) {
         let (old, new) = sides(change);
@@ -267,16 +268,19 @@ pub fn between(before: &State, after: &State) -> BTreeMap<Part, PartDelta> {
 
     let mut deltas: BTreeMap<Part, PartDelta> =
         sections.0.into_iter().map(|(part, delta)| (part, PartDelta::Section(part, delta))).collect();
-    if nodes != NodesNews::default() {
+    if nodes != NodesDelta::default() {
         deltas.insert(Part::Nodes, PartDelta::Nodes(nodes));
     }
     deltas
 }
 
 /// The ACME HTTP-01 challenge responses, by token.
-fn answers(state: &State) -> BTreeMap<&str, &ChallengeAnswer> {
+fn challenge_responses(state: &State) -> BTreeMap<&str, &ChallengeResponse> {
     let orders = state.certificates().filter_map(|certificate| certificate.order.as_ref());
-    orders.flat_map(|order| &order.answers).map(|answer| (answer.token.as_str(), answer)).collect()
+    orders
+        .flat_map(|order| &order.challenge_responses)
+        .map(|response| (response.token.as_str(), response))
+        .collect()
 }
 
 /// The addresses that gateways have gained or lost.
@@ -318,22 +322,23 @@ pub fn removes_backends(before: &State, after: &State) -> bool {
 }
 
 #[derive(Default)]
-struct Sections(BTreeMap<Part, SectionNews>);
+struct Sections(BTreeMap<Part, SectionDelta>);
 
 impl Sections {
-    fn of(&mut self, part: Part) -> &mut SectionNews {
+    fn of(&mut self, part: Part) -> &mut SectionDelta {
         self.0.entry(part).or_default()
     }
 
     fn note_answers(
         &mut self,
-        was: &BTreeMap<&str, &ChallengeAnswer>,
-        is: &BTreeMap<&str, &ChallengeAnswer>,
+        was: &BTreeMap<&str, &ChallengeResponse>,
+        is: &BTreeMap<&str, &ChallengeResponse>,
     ) {
         if was != is {
             let section = self.of(Part::Published);
-            let new = is.iter().filter(|(token, answer)| was.get(*token) != Some(*answer));
-            section.answers = new.map(|(_, answer)| ChallengeAnswer::clone(answer)).collect();
+            let new = is.iter().filter(|(token, response)| was.get(*token) != Some(*response));
+            section.challenge_responses =
+                new.map(|(_, response)| ChallengeResponse::clone(response)).collect();
             let gone = was.keys().filter(|token| !is.contains_key(*token));
             section.answers_gone = gone.map(|token| (*token).to_owned()).collect();
         }
@@ -381,7 +386,7 @@ fn row(state: &State, network: NetworkId, address: Ipv4Addr) -> Option<Found> {
                 node,
                 standing: TrafficState::Routed,
                 spec_version: 0,
-                is_ailing: false,
+                fails_startup_probe: false,
                 task: TaskId(0),
                 exposed_port: 0,
             };
@@ -396,7 +401,7 @@ fn row(state: &State, network: NetworkId, address: Ipv4Addr) -> Option<Found> {
         node,
         standing: standing(task),
         spec_version: task.spec_version,
-        is_ailing: is_ailing(task),
+        fails_startup_probe: fails_startup_probe(task),
         task: names::id(task),
         exposed_port: 0,
     };
@@ -419,7 +424,7 @@ fn standing(task: &Task) -> TrafficState {
     }
 }
 
-fn is_ailing(task: &Task) -> bool {
+fn fails_startup_probe(task: &Task) -> bool {
     let is_probed = task.status.unready || matches!(task.status.health, Health::Starting | Health::Unhealthy);
     is_probed && task.is_wanted() && matches!(task.observed, Observed::Starting | Observed::Running)
 }
@@ -429,7 +434,7 @@ fn row_fields(task: &Task) -> impl PartialEq {
     (
         task.node,
         standing(task),
-        is_ailing(task),
+        fails_startup_probe(task),
         task.is_live(),
         task.addresses.clone(),
         task.spec_version,

@@ -6,7 +6,7 @@ use super::names::{self, Discovery};
 use super::{Backend, NetworkTable, PublishedPort, Route, RoutedService, ServiceEntry, Table};
 use crate::http::HttpSource;
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
-use crate::model::{self, Allow, ChallengeAnswer, HttpRoute, Labels, Network, NodeStatus, PortMode, Slot};
+use crate::model::{self, Allow, ChallengeResponse, HttpRoute, Labels, Network, NodeStatus, PortMode, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ pub struct Section {
     /// [`GATEWAYS`].
     pub rows: BTreeMap<NetworkAddress, TaskEntry>,
     /// The ACME HTTP-01 challenge responses, by token; only in the part for published ports.
-    pub answers: BTreeMap<String, ChallengeAnswer>,
+    pub challenge_responses: BTreeMap<String, ChallengeResponse>,
 }
 
 /// How a service is reached, as far as one part is concerned.
@@ -132,7 +132,7 @@ pub struct TaskEntry {
     /// The version of the task spec that the task runs, for gateway metrics.
     pub spec_version: u64,
     /// Whether the task is wanted and its container runs, but it is not healthy or not ready.
-    pub is_ailing: bool,
+    pub fails_startup_probe: bool,
     /// The task's ID, which determines its default hostname; only in a network's part, and [may be zero](names::id).
     pub task: TaskId,
     /// The lowest port that its image exposes; only in the part for published ports, and for services with labels.
@@ -193,11 +193,12 @@ impl Directory {
             .filter(|node_entry| named.contains(&node_entry.id) || called && !node_entry.status.is_lost())
             .map(|node_entry| (node_entry.id, node_entry.addr.clone()))
             .collect();
-        let answers = self.sections.get(&Part::Published).map(|section| section.answers.values().cloned());
-        let answers = answers.into_iter().flatten().collect();
+        let challenge_responses =
+            self.sections.get(&Part::Published).map(|section| section.challenge_responses.values().cloned());
+        let challenge_responses = challenge_responses.into_iter().flatten().collect();
         let without_http =
             self.nodes.values().any(|node_entry| node_entry.id == me && node_entry.without_http);
-        Table { peers, networks, ports, routed, answers, without_http }
+        Table { peers, networks, ports, routed, challenge_responses, without_http }
     }
 
     fn services(&self, section: &Section, me: NodeId) -> Vec<ServiceEntry> {
@@ -242,7 +243,7 @@ impl Directory {
     ) -> Vec<(u32, Backend)> {
         match self.reachable(rows.iter().filter(|(_, row)| row.standing == TrafficState::Serving), me) {
             none if none.is_empty() && fails_open => {
-                self.reachable(rows.iter().filter(|(_, row)| row.is_ailing), me)
+                self.reachable(rows.iter().filter(|(_, row)| row.fails_startup_probe), me)
             }
             serving => serving,
         }

@@ -9,7 +9,7 @@ mod directory;
 mod names;
 
 pub(crate) use delta::is_routed;
-pub use delta::{NodesNews, PartDelta, SectionNews, between, is_published, parts, removes_backends, whole};
+pub use delta::{NodesDelta, PartDelta, SectionDelta, between, is_published, parts, removes_backends, whole};
 pub use directory::{
     Directory, GATEWAYS, Mismatch, NetworkAddress, NodeEntry, Part, Section, ServiceAccess, TaskEntry,
     TrafficState,
@@ -20,7 +20,7 @@ use crate::assignment;
 use crate::http::{self, Candidate, HttpSource};
 use crate::ids::{NetworkId, NodeId, ServiceId};
 use crate::model::{
-    Allow, ChallengeAnswer, HttpRoute, Labels, Network, NodeStatus, PortMode, Protocol, Service, Slot, Task,
+    Allow, ChallengeResponse, HttpRoute, Labels, Network, NodeStatus, PortMode, Protocol, Service, Slot, Task,
 };
 use crate::state::State;
 use std::borrow::Cow;
@@ -42,7 +42,7 @@ pub struct Table {
     /// The services that gateways route to, by id.
     pub routed: Vec<RoutedService>,
     /// The ACME HTTP-01 challenge responses, by token.
-    pub answers: Vec<ChallengeAnswer>,
+    pub challenge_responses: Vec<ChallengeResponse>,
 }
 
 /// One network, as seen by its members.
@@ -332,7 +332,7 @@ mod tests {
         let (mut testbed, service, nodes) = published(PortMode::Ingress);
         let [one, other] = testbed.tasks(service).try_into().expect("two");
         let network = one.addresses[0].0;
-        let mut told = |health, ready| {
+        let mut reported = |health, ready| {
             let before = testbed.state.clone();
             let report =
                 crate::state::Report { health, ready, ..testbed.report_of(one.id, Observed::Running) };
@@ -351,11 +351,11 @@ mod tests {
         let (address, its) = (one.addresses[0].1, other.addresses[0].1);
         let mut both = vec![address, its];
         both.sort();
-        assert_eq!(told(Health::Healthy, None), (both.clone(), vec![]));
-        assert_eq!(told(Health::Healthy, Some(false)), (vec![its], vec![address]));
-        assert_eq!(told(Health::Healthy, None), (vec![its], vec![address]), "nothing new is known");
-        assert_eq!(told(Health::Healthy, Some(true)), (both.clone(), vec![]));
-        assert_eq!(told(Health::Unhealthy, Some(true)), (vec![its], vec![address]));
+        assert_eq!(reported(Health::Healthy, None), (both.clone(), vec![]));
+        assert_eq!(reported(Health::Healthy, Some(false)), (vec![its], vec![address]));
+        assert_eq!(reported(Health::Healthy, None), (vec![its], vec![address]), "nothing new is known");
+        assert_eq!(reported(Health::Healthy, Some(true)), (both.clone(), vec![]));
+        assert_eq!(reported(Health::Unhealthy, Some(true)), (vec![its], vec![address]));
     }
 
     #[test]
@@ -368,12 +368,12 @@ mod tests {
             let names = names.iter().map(ToString::to_string).collect();
             spec.endpoint.aliases = BTreeMap::from([(network, names)]);
             let (name, networks) = ("web".to_owned(), Vec::new());
-            let told =
-                testbed.words(&Request::UpdateService { service: name, version: None, spec, networks });
+            let report =
+                testbed.message(&Request::UpdateService { service: name, version: None, spec, networks });
             testbed.tick();
             let table = of(&testbed.state, tasks[0].node.expect("it has a node"));
             let aliases: Vec<String> = table.networks[&network].services[0].aliases.iter().cloned().collect();
-            (told, aliases.join(" "))
+            (report, aliases.join(" "))
         };
         assert!(called(&mut testbed, &["db"]).0.contains("upgrade all managers first"));
         testbed.upgrade();
@@ -394,12 +394,12 @@ mod tests {
         let mut spec = testbed.state.service(service).expect("it is there").spec.clone();
         spec.endpoint.allow.push("front:8080".parse().expect("an entry"));
         testbed.update(spec.clone());
-        let [(_, PartDelta::Section(_, news))] =
+        let [(_, PartDelta::Section(_, update))] =
             &between(&before, &testbed.state).into_iter().collect::<Vec<_>>()[..]
         else {
             panic!("news of the network, and of nothing else")
         };
-        assert!(!news.whole && news.rows.is_empty() && news.services.len() == 1);
+        assert!(!update.whole && update.rows.is_empty() && update.services.len() == 1);
         for home in homes(&testbed, service) {
             let table = of(&testbed.state, home);
             let network = table.networks.values().next().expect("the default network");
@@ -422,16 +422,16 @@ mod tests {
             let event = testbed.state.events().next_back().expect("it has happened").clone();
             assert_eq!((event.action.word(), &*event.name), ("update", "default"));
             assert!(event.attributes.contains(&("isolated.new".into(), isolated.to_string())));
-            assert_eq!(testbed.words(&isolate(isolated)), "done", "and nothing has changed");
-            let mut told = Directory::default();
+            assert_eq!(testbed.message(&isolate(isolated)), "done", "and nothing has changed");
+            let mut report = Directory::default();
             let joined = assignment::of(&before, homes(&testbed, service)[0]).networks;
             for part in parts(joined.into_keys(), true) {
-                told.follow(whole(&before, part)).expect("a whole part follows from nothing");
+                report.follow(whole(&before, part)).expect("a whole part follows from nothing");
             }
-            for piece in between(&before, &testbed.state).into_values() {
-                told.follow(piece).expect("it follows");
+            for chunk in between(&before, &testbed.state).into_values() {
+                report.follow(chunk).expect("it follows");
             }
-            let table = told.table(homes(&testbed, service)[0]);
+            let table = report.table(homes(&testbed, service)[0]);
             assert_eq!(table, of(&testbed.state, homes(&testbed, service)[0]));
             assert!(table.networks.values().all(|table| table.network.isolated == isolated));
             let affected = crate::affected_nodes::between(&before, &testbed.state);
@@ -449,19 +449,19 @@ mod tests {
         testbed.upgrade();
         let network = testbed.tasks(service)[0].addresses[0].0;
         let home = homes(&testbed, service)[0];
-        let told = |testbed: &Testbed| {
+        let report = |testbed: &Testbed| {
             let table = of(&testbed.state, home);
             let [entry] = &table.networks[&network].services[..] else { panic!("one service") };
             (entry.vip.is_some(), entry.backends.len())
         };
-        assert_eq!(told(&testbed), (true, 2));
+        assert_eq!(report(&testbed), (true, 2));
         let vip = testbed.state.service(service).expect("it is there").endpoint.vips[&network];
         for (mode, has_vip) in [(EndpointMode::Dnsrr, false), (EndpointMode::Vip, true)] {
             let before = testbed.state.clone();
             let mut spec = testbed.state.service(service).expect("it is there").spec.clone();
             spec.endpoint.mode = mode;
             testbed.update(spec);
-            assert_eq!(told(&testbed), (has_vip, 2));
+            assert_eq!(report(&testbed), (has_vip, 2));
             assert!(between(&before, &testbed.state).contains_key(&Part::Network(network)));
             assert_eq!(
                 testbed.state.owner_of(network, vip).is_some(),

@@ -32,7 +32,7 @@ impl Discovery {
         Self {
             stack: service.spec.labels.get(STACK_LABEL).cloned().unwrap_or_default(),
             hostname: container.and_then(|it| it.hostname.clone()).unwrap_or_default(),
-            domainname: container.map(|it| it.profile.domainname.clone()).unwrap_or_default(),
+            domainname: container.map(|it| it.options.domainname.clone()).unwrap_or_default(),
         }
     }
 }
@@ -56,13 +56,13 @@ pub(super) fn add(
     let serves = |row: &TaskEntry| row.standing == TrafficState::Serving && home(row).is_some();
     // While one task replaces another, the slot's names stay with the one that serves.
     let ailing: BTreeSet<_> =
-        section.rows.values().filter(|it| it.is_ailing).map(|it| (it.service, it.slot)).collect();
+        section.rows.values().filter(|it| it.fails_startup_probe).map(|it| (it.service, it.slot)).collect();
     let served = section.rows.values().filter(|row| serves(row)).map(|row| (row.service, row.slot));
     let served: BTreeSet<_> = served.filter(|slot| ailing.contains(slot)).collect();
     for ((_, address), row) in &section.rows {
         let (Some(service), Some(node)) = (section.services.get(&row.service), home(row)) else { continue };
         let Some(route) = routes.get_mut(address) else { continue };
-        let fills_slot = serves(row) || row.is_ailing && !served.contains(&(row.service, row.slot));
+        let fills_slot = serves(row) || row.fails_startup_probe && !served.contains(&(row.service, row.slot));
         if fills_slot {
             route.names = of_slot(service, row.slot);
         }

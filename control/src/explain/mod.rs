@@ -108,10 +108,10 @@ impl Explainer<'_> {
 
     /// Why unresponsive nodes are not marked down yet: so many are unresponsive that a failure of the leader's own
     /// network is more likely.
-    fn brake(&self) -> Option<String> {
-        let brake = liveness::brake(self.state, self.heartbeats, self.now)?;
-        let (silent, nodes) = (brake.silent, brake.nodes);
-        Some(match brake.until {
+    fn rescheduling_pause(&self) -> Option<String> {
+        let rescheduling_pause = liveness::rescheduling_pause(self.state, self.heartbeats, self.now)?;
+        let (silent, nodes) = (rescheduling_pause.silent, rescheduling_pause.nodes);
+        Some(match rescheduling_pause.until {
             None => format!(
                 "{silent} of {nodes} nodes stopped responding at the same time, so rescheduling is paused"
             ),

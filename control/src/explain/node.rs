@@ -35,7 +35,7 @@ impl Explainer<'_> {
         explanation.facts.push(("Tasks", if runs.is_empty() { "none".into() } else { runs.join(", ") }));
         for condition in conditions::current(self.state, node) {
             let problem = problems::of_condition(Some(self.state), Subject::Cluster, condition);
-            explanation.facts.push(("Problem", problem.words));
+            explanation.facts.push(("Problem", problem.message));
         }
         explanation
             .facts
@@ -73,7 +73,9 @@ impl Explainer<'_> {
         let who = node.hostname.clone();
         if node.status == NodeStatus::Suspect {
             let until = self.holds(HoldSubject::Node(node.id)).find_map(|hold| hold.until);
-            let why = self.brake().map_or(String::new(), |brake| format!("; {brake}"));
+            let why = self
+                .rescheduling_pause()
+                .map_or(String::new(), |rescheduling_pause| format!("; {rescheduling_pause}"));
             let what = format!("a heartbeat, or its tasks will be rescheduled{why}");
             waits.push(Wait { who: who.clone(), what, since: Some(node.status_since), next: until });
         }

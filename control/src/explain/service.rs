@@ -29,8 +29,8 @@ impl Explainer<'_> {
                 }
                 None => format!("is running {running}/{replicas} tasks"),
             };
-            if let Some(trouble) = progress.trouble {
-                explanation.facts.push(("Trouble", format!("{}: {}", trouble.name, trouble.words)));
+            if let Some(problem) = progress.problem {
+                explanation.facts.push(("Trouble", format!("{}: {}", problem.name, problem.message)));
             }
         }
         let blocked = rollout::blocked(self.state, service, self.now);

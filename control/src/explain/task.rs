@@ -139,7 +139,9 @@ impl Explainer<'_> {
         }
         if let Some(node) = node.filter(|node| node.status != NodeStatus::Ready) {
             let held = self.holds(HoldSubject::Node(node.id)).find_map(|hold| hold.until);
-            let why = self.brake().map_or(String::new(), |brake| format!("; {brake}"));
+            let why = self
+                .rescheduling_pause()
+                .map_or(String::new(), |rescheduling_pause| format!("; {rescheduling_pause}"));
             let what = match node.status {
                 NodeStatus::Suspect => format!("a heartbeat from {}{why}", node.hostname),
                 _ if self.decision(task).is_none() => format!("{} to come back", node.hostname),

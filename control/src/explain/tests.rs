@@ -10,14 +10,14 @@ fn told(testbed: &Testbed, task: TaskId) -> Explanation {
 
 #[test]
 fn the_scheduler_chooses_the_node_ranked_first() {
-    for filling in [crate::model::Filling::Spread, crate::model::Filling::BinPack] {
+    for strategy in [crate::model::PlacementStrategy::Spread, crate::model::PlacementStrategy::BinPack] {
         let mut testbed = Testbed::new();
         for (host, memory) in [("n1", 64), ("n2", 96), ("n3", 128)] {
             testbed.node(host, memory);
         }
         let fill = |task: &mut crate::model::TaskSpec| {
             task.resources.reservations.memory_bytes = 16 * MIB;
-            task.placement.filling = Some(filling);
+            task.placement.strategy = Some(strategy);
         };
         for name in ["a", "b", "c"] {
             testbed.service(with_task(spec(name, 2), fill));

@@ -111,5 +111,5 @@ fn gateways_leave_a_small_network_to_its_tasks() {
     let service = testbed.state.service_named("web").expect("it is there").id;
     assert!(testbed.tasks(service).iter().all(|task| task.node.is_some()), "they take the gateway's");
     assert_eq!(holders(&testbed, network), []);
-    assert!(testbed.words(&create("other", 0)).contains("no free address"));
+    assert!(testbed.message(&create("other", 0)).contains("no free address"));
 }

@@ -79,9 +79,9 @@ mod tests {
             ("web:80/tcp", entry("web", Some((80, Protocol::Tcp))), "web:80/tcp"),
             ("a-b:53/udp", entry("a-b", Some((53, Protocol::Udp))), "a-b:53/udp"),
         ];
-        for (text, entry, shown) in table {
+        for (text, entry, rendered) in table {
             assert_eq!(text.parse::<Allow>(), entry, "{text}");
-            assert_eq!(entry.expect("it is one").to_string(), shown);
+            assert_eq!(entry.expect("it is one").to_string(), rendered);
         }
         for text in ["", ":80", "web:", "web:0", "web:80/sctp", "web:x", "web:70000", "web/tcp", "web:80:1"] {
             let error = text.parse::<Allow>().expect_err(text);

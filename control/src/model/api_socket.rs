@@ -89,8 +89,8 @@ impl Mount {
 impl ContainerSpec {
     /// Whether the container gets a socket of its own in place of this mount.
     pub fn replaces(&self, mount: &Mount) -> bool {
-        self.profile.api != ApiSocket::Node
-            && (mount.is_docker_socket() || self.profile.replaces_any_socket && mount.is_any_socket())
+        self.options.api != ApiSocket::Node
+            && (mount.is_docker_socket() || self.options.replaces_any_socket && mount.is_any_socket())
     }
 
     /// Whether the container mounts a Docker API socket read-only, and so expects read-only access.

@@ -65,7 +65,7 @@ declare! {
         /// The private key of the new certificate.
         pub key: PayloadId,
         /// The challenge responses that the CA validates.
-        pub answers: Vec<ChallengeAnswer>,
+        pub challenge_responses: Vec<ChallengeResponse>,
         /// The CA of the order; empty if that is not known.
         pub issuer: String [level 7],
     }
@@ -74,7 +74,7 @@ declare! {
 declare! {
     /// The response to an ACME challenge, which proves that the cluster controls a host. It is not secret.
     #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-    pub struct ChallengeAnswer [level 6] [wire ChallengeAnswer] {
+    pub struct ChallengeResponse [level 6] [wire ChallengeResponse] {
         /// The host.
         pub host: String,
         /// The challenge token.
@@ -97,7 +97,7 @@ declare! {
         /// Number of failures since the last certificate was issued.
         pub count: u32,
         /// The error message of the last failure.
-        pub words: String,
+        pub message: String,
         /// No attempt is made before this time. The next one may be [later](Self::next_at).
         pub retry_at: Timestamp [wire retry_at_ms],
         /// Whether the CA rejects orders for all hosts until that time.

@@ -1,7 +1,7 @@
 //! The cluster itself: its root certificate, join tokens and settings.
 
 use super::HttpSettings;
-use super::{Acme, Filling, Meta, Subnet};
+use super::{Acme, Meta, PlacementStrategy, Subnet};
 use crate::ids::{ClusterId, NetworkId, NodeId};
 use crate::time::Timestamp;
 use rswarm_routes::GatewaySettings;
@@ -35,7 +35,7 @@ declare! {
         pub default_network: NetworkId,
         /// The cluster epoch. Incremented when the cluster is rebuilt from a backup or from one manager, so that nodes
         /// notice.
-        pub incarnation: u64,
+        pub epoch: u64,
         /// The feature level that all managers support. See [`crate::level`].
         pub level: u32,
         /// The rotation to the next root certificate, while it is in progress. See [`crate::authority`].
@@ -94,7 +94,7 @@ declare! {
         /// Prefix length of the subnets allocated from the pools.
         pub address_pool_prefix: u8 [max 32],
         /// The placement strategy for services that do not specify one.
-        pub placement: Filling,
+        pub placement: PlacementStrategy,
         /// `None` if automatic rebalancing is off. Otherwise services are rebalanced when a node returns after this
         /// time; earlier returns have been handled.
         pub rebalance_since: Option<Timestamp> [level 3] [wire rebalance_since_ms],
@@ -116,7 +116,7 @@ impl Default for Settings {
             cert_expiry: Duration::from_secs(90 * 24 * 3600),
             address_pools: vec![Subnet::new(Ipv4Addr::new(10, 0, 0, 0), 8).expect("10.0.0.0/8 is a subnet")],
             address_pool_prefix: 24,
-            placement: Filling::default(),
+            placement: PlacementStrategy::default(),
             rebalance_since: None,
             http_labels: false,
             acme: None,

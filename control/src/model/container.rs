@@ -1,6 +1,6 @@
 //! The spec of a task: one or more containers that share a network namespace.
 
-use super::{HealthSpec, Labels, Placement, Profile, Readiness, VolumeScope, VolumeSpec};
+use super::{HealthSpec, Labels, Placement, Readiness, RuntimeOptions, VolumeScope, VolumeSpec};
 use crate::ids::{NetworkId, PayloadId};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -73,8 +73,8 @@ impl TaskSpec {
     /// amounts and in the versions of files that can be replaced in a running container.
     pub fn can_become(&self, other: &Self) -> bool {
         let can = |(this, that): (&ContainerSpec, &ContainerSpec)| {
-            this.profile.can_become(&that.profile)
-                && ContainerSpec { profile: that.profile.clone(), ..this.clone() } == *that
+            this.options.can_become(&that.options)
+                && ContainerSpec { options: that.options.clone(), ..this.clone() } == *that
         };
         self.resources.can_become(&other.resources)
             && self.containers.len() == other.containers.len()
@@ -88,7 +88,7 @@ impl TaskSpec {
 
     /// The payloads of the task's secrets and configs.
     pub fn payloads(&self) -> impl Iterator<Item = PayloadId> {
-        let files = self.containers.iter().flat_map(|container| container.profile.files());
+        let files = self.containers.iter().flat_map(|container| container.options.files());
         files.map(|(_, file)| file.payload)
     }
 
@@ -99,13 +99,13 @@ impl TaskSpec {
 
     /// Whether the task uses host networking instead of cluster networks.
     pub fn is_on_host(&self) -> bool {
-        self.containers.iter().any(|container| container.profile.host_network)
+        self.containers.iter().any(|container| container.options.host_network)
     }
 
     /// Turns host networking on or off.
     pub fn set_on_host(&mut self, is_on_host: bool) {
         for container in &mut self.containers {
-            container.profile.host_network = is_on_host;
+            container.options.host_network = is_on_host;
         }
     }
 }
@@ -154,7 +154,7 @@ declare! {
         /// The readiness probe, which decides whether the container gets connections.
         pub readiness: Option<Readiness> [json "Readiness" by readiness],
         /// All other container options.
-        pub profile: Profile [json flat],
+        pub options: RuntimeOptions [json flat],
     }
 }
 
@@ -181,7 +181,7 @@ impl ContainerSpec {
             health: HealthSpec::default(),
             keeps_unhealthy: false,
             readiness: None,
-            profile: Profile::default(),
+            options: RuntimeOptions::default(),
         }
     }
 

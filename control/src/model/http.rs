@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     fn routes_are_read_and_written() {
-        for (text, address, port, shown) in [
+        for (text, address, port, rendered) in [
             ("a.test", "a.test", 80, "a.test"),
             ("A.test/api=8080", "a.test/api", 8080, "a.test/api=8080"),
             ("a.test/x=y", "a.test/x=y", 80, "a.test/x=y=80"),
@@ -230,8 +230,8 @@ mod tests {
             ("a.test,\"header=Vary: a, b\"", "a.test", 80, "a.test,\"header=Vary: a, b\""),
         ] {
             let route: HttpRoute = text.parse().expect(text);
-            assert_eq!((&*route.address, route.port, &*route.to_string()), (address, port, shown));
-            assert_eq!(shown.parse(), Ok(route));
+            assert_eq!((&*route.address, route.port, &*route.to_string()), (address, port, rendered));
+            assert_eq!(rendered.parse(), Ok(route));
         }
         for text in ["", "=80", "a.test=0", "a.test=70000", "http://a.test", "https://", "a.test:80"] {
             let error = text.parse::<HttpRoute>().expect_err(text);

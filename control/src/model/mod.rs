@@ -36,7 +36,7 @@ mod volume;
 
 pub use access::{Allow, ParseAllowError};
 pub use api_socket::{API_LABEL, ApiSocket};
-pub use certificate::{ACME_LABEL, Acme, CertificateOrder, ChallengeAnswer, HostCertificate, OrderFailure};
+pub use certificate::{ACME_LABEL, Acme, CertificateOrder, ChallengeResponse, HostCertificate, OrderFailure};
 pub use cluster::{Cluster, JoinTokens, Rotation, Secret, Settings};
 pub use cluster_volume::{
     CopyLocation, MoveStage, StaleCopy, Volume, VolumeCopy, VolumeKind, VolumeMove, VolumeOrigin,
@@ -66,12 +66,12 @@ pub use network::{HOST_NETWORK, Network};
 pub use node::{Availability, Description, HTTP_LABEL, Node, NodeCondition, NodeStatus, Role};
 pub(crate) use placement::canonical_arch;
 pub use placement::{
-    Affinity, AffinityRule, Effect, Filling, ParsePlacementError, Placement, Platform, Preference,
+    Affinity, AffinityRule, Effect, ParsePlacementError, Placement, PlacementStrategy, Platform, Preference,
 };
 pub use placement::{Taint, Toleration, WEIGHT_MAX};
 pub use profile::{
-    Device, DnsConfig, HOST_GATEWAY_ADDR, LOG_DRIVERS, LogDriver, Profile, Seccomp, Ulimit, Userns, cdi_name,
-    is_namespaced,
+    Device, DnsConfig, HOST_GATEWAY_ADDR, LOG_DRIVERS, LogDriver, RuntimeOptions, Seccomp, Ulimit, Userns,
+    cdi_name, is_namespaced,
 };
 pub use rollout::{PendingSpec, ReleaseOutcome, Rollout};
 pub use rswarm_routes::{AddressBlock, GatewaySettings, LabelSettings};
@@ -94,13 +94,13 @@ use std::collections::BTreeMap;
 macro_rules! each_declared {
     ($use:ident) => {
         $crate::each_declared! { $use:
-            Acme Actor AffinityRule Allow Answer ApiSocket Availability Bounds CertificateOrder
-            ChallengeAnswer Change Cluster Condition ContainerSpec Content ContentFile ContentKind ContentSpec
+            Acme Actor AffinityRule Allow RequestResult ApiSocket Availability Bounds CertificateOrder
+            ChallengeResponse Change Cluster Condition ContainerSpec Content ContentFile ContentKind ContentSpec
             ContentVersion Declaration DeclaredService DeclaredSet Description Desired Device DnsConfig
-            Endpoint EndpointMode EndpointSpec EnvVar FailureAction Filling Health HealthCheck HealthSpec
+            Endpoint EndpointMode EndpointSpec EnvVar FailureAction PlacementStrategy Health HealthCheck HealthSpec
             HealthTest HostCertificate HttpProbe HttpRoute IoBound JoinTokens Joined LogDriver Meta Mode Mount
             Network NetworkSpec NewTask Node NodeCondition NodeStatus Observed OnChange OnNodeLoss OrderFailure Payload
-            Placement Platform PortMode PortSpec Probe Profile Propagation Protocol PublishedPort Readiness
+            Placement Platform PortMode PortSpec Probe RuntimeOptions Propagation Protocol PublishedPort Readiness
             Rebalance Release Report Resources RestartCondition RestartPolicy Revision Role Rollback Rotation
             Seccomp Service ServiceSpec Settings Slot Step Swap Task TaskResources TaskSpec TaskStatus
             Transition Ulimit UpdateConfig UpdateOrder UpdateState UpdateStatus Userns VolumeSpec

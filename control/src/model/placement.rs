@@ -21,7 +21,7 @@ declare! {
         /// Taints that the task tolerates.
         pub tolerations: Vec<Toleration> [json "Tolerations"],
         /// The placement strategy among equally good nodes; `None` uses the cluster's setting.
-        pub filling: Option<Filling> [json "Filling"],
+        pub strategy: Option<PlacementStrategy> [json "Filling"],
     }
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn canonical_arch(name: &str) -> String {
 declare! {
     /// The placement strategy among equally good nodes.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-    pub enum Filling [level 1] [wire Filling, or default] {
+    pub enum PlacementStrategy [level 1] [wire PlacementStrategy, or default] {
         /// Prefers the node with the fewest tasks of the service, then with the fewest tasks in total.
         #[default]
         Spread,
@@ -220,7 +220,7 @@ pub struct Taint {
     pub effect: Effect,
 }
 
-words! {
+message! {
     /// The effect of a taint on tasks that do not tolerate it.
     Effect {
         /// The tasks are placed on other nodes if possible.

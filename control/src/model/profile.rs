@@ -11,7 +11,7 @@ pub const HOST_GATEWAY_ADDR: IpAddr = IpAddr::V4(Ipv4Addr::BROADCAST);
 declare! {
     /// The options of a container other than its image and command; none by default.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
-    pub struct Profile [level 3, and Self::level_of_hosts] [wire Profile, unless default] [json "Profile"] {
+    pub struct RuntimeOptions [level 3, and Self::level_of_hosts] [wire RuntimeOptions, unless default] [json "Profile"] {
         /// Supplementary groups of the container's process, by name or number.
         pub groups: Vec<String> [json "Groups"],
         /// Whether standard input stays open, for clients that attach.
@@ -72,7 +72,7 @@ declare! {
     }
 }
 
-impl Profile {
+impl RuntimeOptions {
     /// The value of `apparmor` for a container without a profile.
     pub const UNCONFINED: &str = "unconfined";
 
@@ -270,7 +270,7 @@ impl LogDriver {
 impl super::ContainerSpec {
     /// The labels and variables that the log options attach to each line. A variable overrides a label.
     pub fn log_attributes(&self) -> BTreeMap<&str, &str> {
-        let names = |option| self.profile.log.options.get(option).into_iter().flat_map(|it| it.split(','));
+        let names = |option| self.options.log.options.get(option).into_iter().flat_map(|it| it.split(','));
         let labels = names("labels").filter_map(|name| Some((name, self.labels.get(name)?.as_str())));
         let variable = |name| Some((name, self.env.iter().rfind(|it| it.name == name)?.value.as_str()));
         labels.chain(names("env").filter_map(variable)).collect()

@@ -197,7 +197,7 @@ declare! {
 impl ServiceSpec {
     /// Whether a container of the service mounts this secret or config.
     pub fn uses(&self, content: ContentId) -> bool {
-        let mut files = self.task.containers.iter().flat_map(|container| container.profile.files());
+        let mut files = self.task.containers.iter().flat_map(|container| container.options.files());
         files.any(|(_, file)| file.content == content)
     }
 

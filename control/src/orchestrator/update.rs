@@ -29,7 +29,7 @@ pub const AUTHOR: &str = "rswarm";
 /// must be examined again.
 pub(super) fn roll(builder: &mut PlanBuilder, id: ServiceId) -> bool {
     let Some(service) = builder.state().service(id).cloned() else { return false };
-    retune(builder, &service);
+    update_in_place(builder, &service);
     let all = builder.unsettled(&service);
     let stalled = stalled(builder, &service, &all);
     let status = service.update_status.clone().filter(|status| status.state.is_moving());
@@ -88,7 +88,7 @@ pub(super) fn roll(builder: &mut PlanBuilder, id: ServiceId) -> bool {
 /// Updates running tasks in place with new limits, and new versions of files that need no restart, if nothing else in
 /// their spec has changed. All are updated at once, as no task has to restart. A task is replaced as usual if its
 /// node lacks the capacity.
-fn retune(builder: &mut PlanBuilder, service: &Arc<Service>) {
+fn update_in_place(builder: &mut PlanBuilder, service: &Arc<Service>) {
     if builder.state().level() < level::PROFILES || !replaces_outdated(service) {
         return;
     }
@@ -108,7 +108,7 @@ fn retune(builder: &mut PlanBuilder, service: &Arc<Service>) {
     for task in tasks.values().flatten().filter(|task| fits(task)) {
         let state = builder.state();
         if !state.is_lost(task) && !is_drained(state, task) && has_capacity(state, service, task) {
-            builder.propose(Change::Retune { task: task.id, spec_version: service.spec_version });
+            builder.propose(Change::UpdateInPlace { task: task.id, spec_version: service.spec_version });
         }
     }
 }

@@ -33,7 +33,14 @@ pub fn certificate(subject: Subject, valid: &Range<u64>, now: Timestamp) -> Opti
         false => (format!("{text} and could not be renewed; check the daemon log"), "journalctl -u rswarm"),
     };
     let since = Some(Timestamp(since.saturating_mul(1000)));
-    Some(Problem { severity, kind: Kind::Certificate, subject, since, words: text, command: command.into() })
+    Some(Problem {
+        severity,
+        kind: Kind::Certificate,
+        subject,
+        since,
+        message: text,
+        command: command.into(),
+    })
 }
 
 /// How long before expiry a user-provided TLS certificate is reported at the earliest, in seconds.
@@ -61,7 +68,7 @@ pub fn own_certificates(all: &[HostsCertificate], now: Timestamp) -> Vec<Problem
             kind: Kind::Certificate,
             subject: Subject::Cluster,
             since: Some(Timestamp(since.saturating_mul(1000))),
-            words: format!("the certificate for {hosts} {state}: renew it and update secret {secret}"),
+            message: format!("the certificate for {hosts} {state}: renew it and update secret {secret}"),
             command: format!("rswarm secret inspect {secret}"),
         })
     };
@@ -75,7 +82,7 @@ pub fn unusable_certificate(secret: &str, reason: &str) -> Problem {
         kind: Kind::Certificate,
         subject: Subject::Cluster,
         since: None,
-        words: format!("secret {secret} is not a usable certificate: {reason}"),
+        message: format!("secret {secret} is not a usable certificate: {reason}"),
         command: format!("rswarm secret inspect {secret}"),
     }
 }
@@ -123,9 +130,9 @@ fn failed(state: &State, certificate: &HostCertificate, now: Timestamp) -> Optio
         0 => "now".to_owned(),
         wait => format!("in {}", format_duration(wait)),
     };
-    let text = format!("{state}: {}; retrying {next}", failure.words);
+    let text = format!("{state}: {}; retrying {next}", failure.message);
     let (subject, since, command) = (Subject::Cluster, Some(failure.since), "rswarm http ls".into());
-    Some(Problem { severity, kind: Kind::Certificate, subject, since, words: text, command })
+    Some(Problem { severity, kind: Kind::Certificate, subject, since, message: text, command })
 }
 
 fn format_duration(seconds: u64) -> String {

@@ -43,7 +43,7 @@ pub fn of_condition(state: Option<&State>, subject: Subject, condition: &NodeCon
         }
         None => condition.to_string(),
     };
-    Problem { severity, kind, subject, since, words: message, command: command.into() }
+    Problem { severity, kind, subject, since, message: message, command: command.into() }
 }
 
 /// One condition for each network whose subnet overlaps a route of one of these nodes.

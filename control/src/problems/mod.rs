@@ -38,12 +38,12 @@ pub struct Problem {
     /// When the problem began, if known.
     pub since: Option<Timestamp>,
     /// The description, without a subject: `0 of 1 task running; …`.
-    pub words: String,
+    pub message: String,
     /// The command that shows details.
     pub command: String,
 }
 
-words! {
+message! {
     /// The severity of a problem.
     Severity {
         /// A service or the cluster does not work at all.
@@ -127,7 +127,7 @@ pub fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
     found.extend(state.services().filter_map(|service| {
         let name = &service.spec.name;
         Some(Problem {
-            words: crate::api_programs::unenforced_role(&service.spec)?,
+            message: crate::api_programs::unenforced_role(&service.spec)?,
             severity: Severity::Warning,
             kind: Kind::Access,
             subject: Subject::Service(name.clone(), service.id),

@@ -17,7 +17,7 @@ pub(super) fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
         state.nodes().filter_map(|node| liveness_problem(state, node, now)).collect();
     found.extend(state.nodes().filter_map(|node| membership_problem(node)));
     found.extend(state.nodes().filter_map(|node| drain_problem(state, node)));
-    found.extend(brake(state, now));
+    found.extend(rescheduling_pause(state, now));
     found.extend(rotation(state));
     found
 }
@@ -25,7 +25,7 @@ pub(super) fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
 fn of(node: &Node, severity: Severity, kind: Kind, since: Timestamp, text: String) -> Problem {
     let subject = Subject::Node(node.hostname.clone(), node.id);
     let command = format!("rswarm why {}", node.hostname);
-    Problem { severity, kind, subject, since: Some(since), words: text, command }
+    Problem { severity, kind, subject, since: Some(since), message: text, command }
 }
 
 fn liveness_problem(state: &State, node: &Node, now: Timestamp) -> Option<Problem> {
@@ -90,13 +90,15 @@ fn drain_problem(state: &State, node: &Node) -> Option<Problem> {
         0 => String::new(),
         more => format!("; and {more} more"),
     };
-    let text = format!("is drained but still has {}: {}{more}", first.name, first.words);
+    let text = format!("is drained but still has {}: {}{more}", first.name, first.message);
     Some(of(node, Severity::Warning, Kind::Drain, node.meta.updated_at, text))
 }
 
-fn brake(state: &State, now: Timestamp) -> Option<Problem> {
-    let brake = liveness::rescheduling_pause_from_state(state, now).filter(|brake| brake.until.is_none())?;
-    let (silent, nodes, hold) = (brake.silent, brake.nodes, liveness::RESCHEDULING_PAUSE.as_secs());
+fn rescheduling_pause(state: &State, now: Timestamp) -> Option<Problem> {
+    let rescheduling_pause = liveness::rescheduling_pause_from_state(state, now)
+        .filter(|rescheduling_pause| rescheduling_pause.until.is_none())?;
+    let (silent, nodes, hold) =
+        (rescheduling_pause.silent, rescheduling_pause.nodes, liveness::RESCHEDULING_PAUSE.as_secs());
     let suspects = || state.nodes().filter(|node| node.status == NodeStatus::Suspect);
     // After a restore, nodes only return if an administrator rejoins them.
     let (text, command) = match suspects().any(|node| is_dropped_from_raft(node)) {
@@ -120,7 +122,7 @@ fn brake(state: &State, now: Timestamp) -> Option<Problem> {
         kind: Kind::ManySilent,
         subject: Subject::Cluster,
         since: suspects().map(|node| node.status_since).min(),
-        words: text,
+        message: text,
         command: command.into(),
     })
 }
@@ -142,7 +144,7 @@ fn rotation(state: &State) -> Option<Problem> {
         kind: Kind::Rotation,
         subject: Subject::Cluster,
         since: Some(rotation.began_at),
-        words: format!("CA rotation is waiting for {named}; the old root certificate is still trusted"),
+        message: format!("CA rotation is waiting for {named}; the old root certificate is still trusted"),
         command: "rswarm ca".into(),
     })
 }

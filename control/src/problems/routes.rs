@@ -21,7 +21,7 @@ pub fn routes(state: &State, certificates: &[HostsCertificate], now: Timestamp) 
             kind,
             subject,
             since: None,
-            words: text,
+            message: text,
             command: "rswarm http ls".into(),
         });
     };

@@ -25,7 +25,7 @@ fn of(inspector: &SlotInspector<'_>, service: &Service) -> Vec<Problem> {
     let mut by_kind: BTreeMap<Kind, Vec<SlotProblem>> = BTreeMap::new();
     let mut down = 0;
     for tasks in slots.values() {
-        if let Some(problem) = inspector.trouble(service, tasks) {
+        if let Some(problem) = inspector.problem(service, tasks) {
             down += usize::from(problem.is_down);
             by_kind.entry(problem.kind).or_default().push(problem);
         }
@@ -65,7 +65,7 @@ fn of(inspector: &SlotInspector<'_>, service: &Service) -> Vec<Problem> {
             kind,
             subject: Subject::Service(name.clone(), service.id),
             since: slot_problems.iter().filter_map(|problem| problem.since).min(),
-            words: format!("{count}{}{more}", first.words),
+            message: format!("{count}{}{more}", first.message),
             command: format!("rswarm why {name}"),
         })
     };
@@ -79,7 +79,7 @@ fn missing_tasks(inspector: &SlotInspector<'_>, service: &Service, missing: usiz
         return None;
     }
     let text = format!("{missing} not yet created by the managers");
-    Some(SlotProblem { kind: Kind::Slow, since: Some(since), words: text, is_down: true })
+    Some(SlotProblem { kind: Kind::Slow, since: Some(since), message: text, is_down: true })
 }
 
 /// Reports a service whose dependencies have failed or, if it has no deadline, take longer than the default one.
@@ -91,7 +91,7 @@ fn held(inspector: &SlotInspector<'_>, service: &Service, missing: usize) -> Opt
     let is_long = rollout::deadline(service).is_none() && default_deadline <= inspector.now;
     let text = rollout::blocked(inspector.state, service, inspector.now)
         .or_else(|| convergence::held(inspector.state, service).filter(|_| is_long))?;
-    Some(SlotProblem { kind: Kind::Slow, since: Some(service.spec_since), words: text, is_down: true })
+    Some(SlotProblem { kind: Kind::Slow, since: Some(service.spec_since), message: text, is_down: true })
 }
 
 fn expired(state: &State, service: &Service) -> Option<SlotProblem> {
@@ -101,5 +101,5 @@ fn expired(state: &State, service: &Service) -> Option<SlotProblem> {
         return None;
     }
     let text = format!("the job was stopped at its deadline with {done} of {all} tasks completed");
-    Some(SlotProblem { kind: Kind::GivenUp, since: Some(since), words: text, is_down: true })
+    Some(SlotProblem { kind: Kind::GivenUp, since: Some(since), message: text, is_down: true })
 }

@@ -27,7 +27,7 @@ pub(super) struct SlotProblem {
     pub(super) kind: Kind,
     pub(super) since: Option<Timestamp>,
     /// `web.1 has failed 3 times in a row: exited with code 3`
-    pub(super) words: String,
+    pub(super) message: String,
     /// Whether none of the slot's tasks can get connections now.
     pub(super) is_down: bool,
 }
@@ -53,7 +53,7 @@ impl<'a> SlotInspector<'a> {
     }
 
     /// The problem of one slot. `tasks` are its tasks, oldest first.
-    pub(super) fn trouble(&self, service: &Service, tasks: &[Arc<Task>]) -> Option<SlotProblem> {
+    pub(super) fn problem(&self, service: &Service, tasks: &[Arc<Task>]) -> Option<SlotProblem> {
         let is_finished = has_finished(self.state, service, tasks);
         if let Some(last) = tasks.last().filter(|_| is_finished && service.spec.endpoint.has_clients()) {
             let text = format!(
@@ -63,7 +63,7 @@ impl<'a> SlotInspector<'a> {
             return Some(SlotProblem {
                 kind: Kind::GivenUp,
                 since: Some(last.status.at),
-                words: text,
+                message: text,
                 is_down: true,
             });
         }
@@ -83,7 +83,7 @@ impl<'a> SlotInspector<'a> {
                 .map(|streak| self.failing(&streak, false))
                 .or_else(|| {
                     let text = format!("{} {}", self.display_name(serving), serving.warning()?);
-                    Some(SlotProblem { kind: Kind::Limit, since: None, words: text, is_down: false })
+                    Some(SlotProblem { kind: Kind::Limit, since: None, message: text, is_down: false })
                 });
         }
         let next = present().next_back();
@@ -103,7 +103,7 @@ impl<'a> SlotInspector<'a> {
             return Some(SlotProblem {
                 kind: Kind::GivenUp,
                 since: Some(last.status.at),
-                words: text,
+                message: text,
                 is_down: true,
             });
         }
@@ -196,7 +196,7 @@ impl<'a> SlotInspector<'a> {
         SlotProblem {
             kind,
             since: Some(*since),
-            words: format!("{} {what}: {why}", self.display_name(last)),
+            message: format!("{} {what}: {why}", self.display_name(last)),
             is_down,
         }
     }
@@ -217,7 +217,7 @@ impl<'a> SlotInspector<'a> {
             }
             None => (Kind::NoPlace, format!("{name} is pending: {}", task.note)),
         };
-        Some(SlotProblem { kind, since, words: text, is_down: true })
+        Some(SlotProblem { kind, since, message: text, is_down: true })
     }
 
     /// The unreachable node that has the data of a slot's earlier tasks, if the task is waiting for it.
@@ -261,7 +261,7 @@ impl<'a> SlotInspector<'a> {
                 format!("{name} is waiting for {host}, which is down and has its volume {volumes}"),
             ),
         };
-        Some(SlotProblem { kind, since: Some(node.status_since), words: text, is_down: true })
+        Some(SlotProblem { kind, since: Some(node.status_since), message: text, is_down: true })
     }
 
     /// The problem of a task that may still start, or become ready.
@@ -279,7 +279,7 @@ impl<'a> SlotInspector<'a> {
             return Some(SlotProblem {
                 kind: Kind::Unhealthy,
                 since,
-                words: text,
+                message: text,
                 is_down: !task.is_kept_unhealthy(),
             });
         }
@@ -293,7 +293,7 @@ impl<'a> SlotInspector<'a> {
             text if text == state => format!("{name} is still {state}"),
             text => format!("{name} is still {state}: {text}"),
         };
-        Some(SlotProblem { kind: Kind::Slow, since: Some(since), words: text, is_down: true })
+        Some(SlotProblem { kind: Kind::Slow, since: Some(since), message: text, is_down: true })
     }
 
     /// The task's name: `web.1`, or `agent on n2`.

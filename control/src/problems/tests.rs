@@ -11,15 +11,15 @@ const DAY: u64 = 24 * 3600;
 #[test]
 fn a_certificate_is_reported_when_its_renewal_is_overdue_and_when_it_has_expired() {
     let node = || Subject::Node("n1".into(), NodeId(1));
-    let told = |subject, life: u64, left: i64| {
+    let output = |subject, life: u64, left: i64| {
         let (start, days) = (1_000 * DAY, life);
         let now = (start + days * DAY).saturating_add_signed(-left);
         let problem = certificate(subject, &(start..start + days * DAY), Timestamp(now * 1000))?;
         let since = problem.since.map(|at| now - at.0 / 1000)?;
-        Some(format!("{} for {since} s: {}", problem.severity.word(), problem.words))
+        Some(format!("{} for {since} s: {}", problem.severity.word(), problem.message))
     };
     let renews = " and could not be renewed; check the daemon log";
-    for (subject, life, left, said) in [
+    for (subject, life, left, message) in [
         (node(), 90, 19 * DAY as i64, None),
         (
             node(),
@@ -42,7 +42,7 @@ fn a_certificate_is_reported_when_its_renewal_is_overdue_and_when_it_has_expired
             Some("warning for 86400 s: the root certificate expires in 89 days".into()),
         ),
     ] {
-        assert_eq!(told(subject, life, left), said);
+        assert_eq!(output(subject, life, left), message);
     }
 }
 
@@ -58,20 +58,20 @@ fn a_certificate_of_users_is_reported_before_it_ends_unless_another_follows_it()
         certificate("own", &["a.test", "b.test"], 100..200, false),
         certificate("ordered", &["c.test"], 100..200, true),
     ];
-    let told = |all: &[HostsCertificate], day: u64| -> Vec<String> {
+    let output = |all: &[HostsCertificate], day: u64| -> Vec<String> {
         let found = own_certificates(all, Timestamp(day * DAY * 1000)).into_iter();
-        found.map(|problem| format!("{}: {}", problem.severity.word(), problem.words)).collect()
+        found.map(|problem| format!("{}: {}", problem.severity.word(), problem.message)).collect()
     };
-    let said = |severity: &str, state: &str| {
+    let message = |severity: &str, state: &str| {
         format!("{severity}: the certificate for a.test, b.test {state}: renew it and update secret own")
     };
-    assert_eq!(told(&all, 184), [""; 0]);
-    assert_eq!(told(&all, 190), [said("warning", "expires in 10 days")]);
-    assert_eq!(told(&all, 200), [said("degraded", "has expired")]);
+    assert_eq!(output(&all, 184), [""; 0]);
+    assert_eq!(output(&all, 190), [message("warning", "expires in 10 days")]);
+    assert_eq!(output(&all, 200), [message("degraded", "has expired")]);
     all.push(certificate("new", &["a.test"], 180..300, false));
-    assert_eq!(told(&all, 200).len(), 1, "b.test has no other");
+    assert_eq!(output(&all, 200).len(), 1, "b.test has no other");
     all.push(certificate("rest", &["b.test"], 180..300, true));
-    assert_eq!(told(&all, 200), [""; 0]);
+    assert_eq!(output(&all, 200), [""; 0]);
 }
 
 #[test]
@@ -105,20 +105,20 @@ fn a_new_task_is_no_problem_and_a_slow_one_is() {
     let service = testbed.service(spec("web", 1));
     testbed.tick();
     let task = testbed.tasks(service)[0].id;
-    let told = |testbed: &Testbed| {
+    let output = |testbed: &Testbed| {
         let found = problems(&testbed.state, testbed.now)
             .into_iter()
             .filter(|problem| problem.kind != Kind::NodeSilent);
-        found.map(|problem| problem.words).collect::<Vec<_>>()
+        found.map(|problem| problem.message).collect::<Vec<_>>()
     };
-    assert_eq!(told(&testbed), [""; 0]);
+    assert_eq!(output(&testbed), [""; 0]);
     let mut report = testbed.report_of(task, Observed::Preparing);
     report.message = "pulling demo: 40%".into();
     testbed.commit(vec![crate::state::Change::Report(report)]).expect("reports are never stale");
     testbed.pass(Duration::from_secs(59));
-    assert_eq!(told(&testbed), [""; 0]);
+    assert_eq!(output(&testbed), [""; 0]);
     testbed.pass(Duration::from_secs(1));
-    assert_eq!(told(&testbed), ["0 of 1 task running; web.1 is still preparing: pulling demo: 40%"]);
+    assert_eq!(output(&testbed), ["0 of 1 task running; web.1 is still preparing: pulling demo: 40%"]);
 }
 
 #[test]
@@ -134,11 +134,11 @@ fn after_a_restore_silent_nodes_are_not_blamed_on_the_network() {
     for node in &nodes[1..] {
         testbed.alter(*node, |node| node.status = NodeStatus::Suspect);
     }
-    let told = |testbed: &Testbed| {
+    let output = |testbed: &Testbed| {
         let mut found = problems(&testbed.state, testbed.now).into_iter();
-        found.find(|problem| problem.kind == Kind::ManySilent).expect("four of five are silent").words
+        found.find(|problem| problem.kind == Kind::ManySilent).expect("four of five are silent").message
     };
-    assert!(told(&testbed).contains("suggests a network failure"), "{}", told(&testbed));
+    assert!(output(&testbed).contains("suggests a network failure"), "{}", output(&testbed));
     testbed.alter(nodes[1], |node| node.role = Role::Manager);
-    assert!(told(&testbed).contains("since the cluster was re-created"), "{}", told(&testbed));
+    assert!(output(&testbed).contains("since the cluster was re-created"), "{}", output(&testbed));
 }

@@ -21,7 +21,7 @@ pub(super) fn problem(state: &State, service: &Service, now: Timestamp) -> Optio
         kind,
         subject: Subject::Service(name.clone(), service.id),
         since: Some(since),
-        words: text,
+        message: text,
         command: format!("rswarm why {name}"),
     })
 }

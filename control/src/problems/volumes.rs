@@ -29,7 +29,7 @@ fn of_volume(state: &State, listed: &VolumeListing) -> Vec<Problem> {
             kind: Kind::Volume,
             subject: Subject::Cluster,
             since,
-            words: text,
+            message: text,
             command: LIST.into(),
         });
     };
@@ -110,7 +110,7 @@ fn unpinned(state: &State, service: &Service) -> Option<Problem> {
         kind: Kind::Volume,
         subject,
         since: None,
-        words: text,
+        message: text,
         command,
     })
 }

@@ -35,8 +35,8 @@ pub(crate) fn activate(builder: &mut PlanBuilder) -> Vec<ServiceId> {
                 changes.into_iter().for_each(|change| builder.propose(change));
                 activated.push(service.id);
             }
-            Err(refused) if refused.to_string() != pending.rejection => {
-                let pending = PendingSpec { rejection: refused.to_string(), ..PendingSpec::clone(pending) };
+            Err(rejected) if rejected.to_string() != pending.rejection => {
+                let pending = PendingSpec { rejection: rejected.to_string(), ..PendingSpec::clone(pending) };
                 let (version, pending) = (Some(service.meta.version), Some(Box::new(pending)));
                 builder.propose(Change::SetPending { service: service.id, version, pending });
             }
@@ -74,8 +74,8 @@ pub(super) fn check(state: &State, service: &Service, since: Timestamp, now: Tim
         }
         let must_complete = *condition == Condition::Completed && other.may_complete();
         let status = own_status(state, other, Awaited { since, ..Awaited::default() }, must_complete, now)?;
-        match (status.stage, status.progress.trouble) {
-            (Stage::Failed, Some(task)) => Some(format!("{} has failed: {}", task.name, task.words)),
+        match (status.stage, status.progress.problem) {
+            (Stage::Failed, Some(task)) => Some(format!("{} has failed: {}", task.name, task.message)),
             (Stage::Failed | Stage::Paused, _) => Some(format!("{name}: {}", status.reason)),
             _ => None,
         }

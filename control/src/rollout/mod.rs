@@ -7,7 +7,7 @@ mod outcomes;
 pub(crate) use gate::{activate, blocked, deadline};
 pub(crate) use outcomes::record_outcomes;
 
-use crate::convergence::{self, Progress, STABLE, Trouble, Verdict};
+use crate::convergence::{self, Progress, STABLE, StuckTask, Verdict};
 use crate::ids::ServiceId;
 use crate::model::{Condition, Observed, Release, Service, UpdateStatus};
 use crate::state::State;
@@ -134,7 +134,7 @@ fn own_status(
     let end = |stage, progress, reason| Some(Status { stage, progress, reason, next: None });
     if let Some(rollback) = automatic_rollback(service, awaited) {
         let failed = rollback.failed_task.and_then(|task| state.task(task));
-        progress.trouble = failed.map(|task| convergence::trouble(task)).or(progress.trouble);
+        progress.problem = failed.map(|task| convergence::problem(task)).or(progress.problem);
         let stage = match rollback.state {
             state if state.is_complete() => Stage::RolledBack,
             state if state.is_paused() && rollback.timed_out => Stage::TimedOut,
@@ -144,11 +144,11 @@ fn own_status(
         return end(stage, progress, rollback.message.clone());
     }
     if is_superseded(service, awaited) {
-        return end(Stage::Superseded, Progress { trouble: None, ..progress }, successor(state, service));
+        return end(Stage::Superseded, Progress { problem: None, ..progress }, successor(state, service));
     }
     if is_gated(service, awaited) {
         let replicas = service.desired().mode.replicas().unwrap_or(progress.replicas);
-        let progress = Progress { replicas, current: 0, completed: 0, trouble: None, ..progress };
+        let progress = Progress { replicas, current: 0, completed: 0, problem: None, ..progress };
         return match service.pending.as_ref().filter(|pending| !pending.rejection.is_empty()) {
             Some(pending) => end(Stage::Failed, progress, pending.rejection.clone()),
             None => end(Stage::Converging, progress, convergence::held(state, service).unwrap_or_default()),
@@ -171,17 +171,17 @@ fn own_status(
         _ if overdue.is_some() => Stage::TimedOut,
         // A job may run for a long time, and its failed tasks are retried.
         Verdict::Converging if progress.job => Stage::Converging,
-        _ if progress.trouble.is_some() && failed_at <= now => Stage::Failed,
+        _ if progress.problem.is_some() && failed_at <= now => Stage::Failed,
         _ => Stage::Converging,
     };
     if is_working {
-        progress.trouble = None;
+        progress.problem = None;
     }
     // A pause has its own reason, which names the task.
     let paused = matches!(stage, Stage::Paused | Stage::TimedOut);
     let reason = update.map(|status| status.message.clone()).or(overdue).filter(|_| paused);
-    let trouble = progress.trouble.as_ref().map(|Trouble { words, .. }| words.clone());
-    let reason = reason.or(trouble).or_else(|| progress.held.clone()).unwrap_or_default();
+    let problem = progress.problem.as_ref().map(|StuckTask { message, .. }| message.clone());
+    let reason = reason.or(problem).or_else(|| progress.held.clone()).unwrap_or_default();
     let due = [stable_at, Some(failed_at), convergence::due(state, service)];
     let next = due.into_iter().flatten().filter(|at| *at > now).min();
     Some(Status { stage, progress, reason, next })

@@ -8,9 +8,9 @@ use std::time::Duration;
 /// A manager and two workers, all of this version.
 pub(super) fn testbed() -> (Testbed, [NodeId; 3]) {
     let mut testbed = Testbed::new();
-    let founder = crate::admission::first_ids(crate::testing::init().id_seed).1;
-    let nodes = [founder, testbed.node("w1", 64), testbed.node("w2", 64)];
-    testbed.alter(founder, |node| node.status = NodeStatus::Ready);
+    let bootstrap_node = crate::admission::first_ids(crate::testing::init().id_seed).1;
+    let nodes = [bootstrap_node, testbed.node("w1", 64), testbed.node("w2", 64)];
+    testbed.alter(bootstrap_node, |node| node.status = NodeStatus::Ready);
     testbed.upgrade();
     hear(&mut testbed, &nodes);
     (testbed, nodes)
@@ -58,7 +58,7 @@ fn is(testbed: &Testbed, signer: &str, trusted: &str) -> bool {
 fn no_node_has_a_certificate_that_another_does_not_trust() {
     let (mut testbed, nodes) = testbed();
     let before = authority(&testbed);
-    assert_eq!(testbed.words(&next(&testbed, "new")), "done");
+    assert_eq!(testbed.message(&next(&testbed, "new")), "done");
     testbed.tick();
     for node in nodes {
         assert!(
@@ -91,15 +91,15 @@ fn an_absent_node_holds_up_the_end_of_a_rotation_and_no_earlier_step() {
     testbed.tick();
     assert_eq!(testbed.state.node(w2).unwrap().status, NodeStatus::Down);
     testbed.ask(&next(&testbed, "new")).expect("a node may be away");
-    assert!(testbed.words(&Request::EndRotation).contains("is online but does not trust"));
+    assert!(testbed.message(&Request::EndRotation).contains("is online but does not trust"));
     for (node, moved) in [(m1, false), (w1, false), (m1, true)] {
         papers(&mut testbed, node, "new", true, moved);
     }
     let held = progress(&testbed.state).expect("it goes on");
     assert_eq!((held.nodes, held.trusting, held.moved, held.signs), (3, 2, 1, true));
     assert_eq!(BTreeSet::from_iter(held.awaited), BTreeSet::from([w1, w2]));
-    let words = testbed.words(&Request::EndRotation);
-    assert!(words.contains("node w1 is online but has no certificate from the new root"), "{words}");
+    let message = testbed.message(&Request::EndRotation);
+    assert!(message.contains("node w1 is online but has no certificate from the new root"), "{message}");
     papers(&mut testbed, w1, "new", true, true);
     assert!(is(&testbed, "new cert", r#"cert ["new cert"]"#), "w2 may come back");
 
@@ -110,9 +110,9 @@ fn an_absent_node_holds_up_the_end_of_a_rotation_and_no_earlier_step() {
     assert!(is(&testbed, "new cert", "new cert []"), "it came back");
 
     testbed.state = back;
-    assert_eq!(testbed.words(&Request::EndRotation), "done");
+    assert_eq!(testbed.message(&Request::EndRotation), "done");
     assert!(is(&testbed, "new cert", "new cert []"), "it was given up");
-    assert!(testbed.words(&Request::EndRotation).contains("no CA rotation is in progress"));
+    assert!(testbed.message(&Request::EndRotation).contains("no CA rotation is in progress"));
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn the_last_of_several_rotations_counts_and_each_root_that_signed_is_trusted_unt
         Request::RotateRoot(next) => NextRoot { replaces: "cert".into(), ..next },
         other => panic!("{other:?}"),
     });
-    assert!(testbed.words(&late).contains("was replaced concurrently"));
+    assert!(testbed.message(&late).contains("was replaced concurrently"));
 }
 
 #[test]
@@ -172,14 +172,14 @@ fn a_rotation_is_refused_if_a_node_would_not_follow() {
     testbed.alter(w1, |node| node.description.level = level::POLICY);
     assert!(
         testbed
-            .words(&next(&testbed, "new"))
+            .message(&next(&testbed, "new"))
             .contains("node w1 runs an rswarm version that does not support")
     );
     testbed.alter(w1, |node| node.description.level = level::LATEST);
     testbed.ask(&next(&testbed, "new")).unwrap();
     let old = Description { level: level::POLICY, ..Description::default() };
-    let words = check(&testbed.state, "w3", &old).expect_err("it would be cut off").to_string();
-    assert!(words.contains("version on w3 does not support it"), "{words}");
+    let message = check(&testbed.state, "w3", &old).expect_err("it would be cut off").to_string();
+    assert!(message.contains("version on w3 does not support it"), "{message}");
     let new = Description { level: level::ROTATION, ..old };
     check(&testbed.state, "w3", &new).expect("it follows");
 }

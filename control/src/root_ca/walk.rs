@@ -65,12 +65,12 @@ impl Walk {
         let trusted =
             cluster.also_trusted().chain([cluster.ca_cert_pem.as_str()]).map(str::to_owned).collect();
         let signs = cluster.rotation.as_deref().filter(|rotation| rotation.signs);
-        let told = CertificateMessage { trusted, wanted: signs.map(|rotation| rotation.cert_pem.clone()) };
+        let report = CertificateMessage { trusted, wanted: signs.map(|rotation| rotation.cert_pem.clone()) };
         for machine in self.machines.values_mut().filter(|machine| machine.is_up) {
             if anew {
                 (machine.down, machine.up) = Default::default();
             }
-            machine.down.push_back(told.clone());
+            machine.down.push_back(report.clone());
         }
     }
 
@@ -81,8 +81,8 @@ impl Walk {
         match self.below(40) {
             0 => {
                 let name = format!("root{}", self.testbed.now.0);
-                let asked = next(&self.testbed, &name);
-                let _ = self.testbed.ask(&asked);
+                let requested = next(&self.testbed, &name);
+                let _ = self.testbed.ask(&requested);
             }
             1 => {
                 let machine = self.machines.get_mut(&node).expect("it is one");
@@ -110,9 +110,9 @@ impl Walk {
         let (issuer, crossed) = (signer.cert_pem.to_owned(), signer.cross_pem.is_some());
         let named = self.testbed.state.cluster().expect("a cluster").ca_cert_pem.clone();
         let machine = self.machines.get_mut(&node).expect("it is one");
-        let Some(told) = machine.down.pop_front() else { return };
-        machine.trusts = told.trusted;
-        if told.wanted.is_some_and(|wanted| wanted != machine.cert) && !fails {
+        let Some(report) = machine.down.pop_front() else { return };
+        machine.trusts = report.trusted;
+        if report.wanted.is_some_and(|wanted| wanted != machine.cert) && !fails {
             machine.shows = BTreeSet::from([issuer.clone()]);
             if crossed {
                 machine.shows.insert(named);

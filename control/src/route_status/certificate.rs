@@ -68,7 +68,7 @@ impl<'a> Inspector<'a> {
         let cause = match (issuer, managed.and_then(|it| it.failure.as_ref())) {
             _ if served.is_some_and(|it| !it.is_renewed) => "renew it with `rswarm secret update`".to_owned(),
             (Err(reason), _) => reason.to_string(),
-            (_, Some(failure)) => format!("{}; `rswarm http renew` tries again", failure.words),
+            (_, Some(failure)) => format!("{}; `rswarm http renew` tries again", failure.message),
             _ => certificates::waits_for(self.state, host, self.state.clock())
                 .unwrap_or("it is being requested".into()),
         };

@@ -1,5 +1,5 @@
 use super::*;
-use crate::admission::{Answer, ContentSpec, Request as Admit};
+use crate::admission::{ContentSpec, Request as Admit, RequestResult};
 use crate::endpoints;
 use crate::model::{Acme, HttpSettings, Labels, Opaque, ServiceSpec};
 use crate::testing::{Testbed, spec, testbed};
@@ -144,8 +144,8 @@ fn container_labels_and_the_images_port_apply_once_labels_are_enabled_again() {
 fn followed(before: &State, after: &State) -> Vec<endpoints::RoutedService> {
     let mut directory = endpoints::Directory::default();
     let known = endpoints::parts([], true).into_iter().map(|part| endpoints::whole(before, part));
-    for piece in known.chain(endpoints::between(before, after).remove(&endpoints::Part::Published)) {
-        directory.follow(piece).expect("it fits");
+    for chunk in known.chain(endpoints::between(before, after).remove(&endpoints::Part::Published)) {
+        directory.follow(chunk).expect("it fits");
     }
     let node = after.nodes().next().expect("a node").id;
     assert_eq!(directory.table(node).routed, endpoints::of(after, node).routed);
@@ -244,17 +244,17 @@ fn the_passwords_of_a_route_stay_usable_and_reach_gateways() {
     let mut testbed = testbed();
     let create =
         Admit::CreateService { spec: native("web", &["a.test,basic-auth=users"]), networks: Vec::new() };
-    assert!(testbed.words(&create).contains("no such secret: users"));
+    assert!(testbed.message(&create).contains("no such secret: users"));
     let [good, bad] = ["ann:{SHA}x=\n", "ann:plain"].map(|text| {
         match testbed.ask(&Admit::AddPayload(Opaque(text.as_bytes().into()))) {
-            Ok(Answer::Payload(id)) => id,
+            Ok(RequestResult::Payload(id)) => id,
             other => panic!("{other:?}"),
         }
     });
     let (kind, content) = (ContentKind::Secret, "users".to_owned());
     let secret = ContentSpec { kind, name: content.clone(), payload: good, ..ContentSpec::default() };
     testbed.ask(&Admit::CreateContent(secret)).expect("a secret");
-    assert_eq!(testbed.words(&create), "done");
+    assert_eq!(testbed.message(&create), "done");
     let update = Admit::UpdateContent {
         kind,
         content: content.clone(),
@@ -262,8 +262,8 @@ fn the_passwords_of_a_route_stay_usable_and_reach_gateways() {
         labels: None,
         payload: Some(bad),
     };
-    assert!(testbed.words(&update).contains("unknown hash"));
-    assert!(testbed.words(&Admit::RemoveContent { kind, content }).contains("in use by service web"));
+    assert!(testbed.message(&update).contains("unknown hash"));
+    assert!(testbed.message(&Admit::RemoveContent { kind, content }).contains("in use by service web"));
     let assignment = crate::assignment::of(&testbed.state, testbed.state.nodes().next().expect("a node").id);
     assert!(assignment.payloads.contains(&good) && assignment.route_files.passwords["users"] == good);
 }

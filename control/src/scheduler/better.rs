@@ -1,7 +1,7 @@
 //! Decides whether a running task would now be placed on another node, and why.
 
 use super::choice;
-use super::filter::Refusal;
+use super::filter::FilterFailure;
 use super::node_set::NodeSet;
 use crate::ids::NodeId;
 use crate::model::{Service, Task};
@@ -51,7 +51,10 @@ impl NodeSet {
             let refusal = group.refusal(mine, here)?;
             // Any other reason arose after the task was placed, and does not justify moving it.
             return match refusal {
-                Refusal::Affinity(_) | Refusal::MaxPerNode(_) | Refusal::Cpus | Refusal::Memory => {
+                FilterFailure::Affinity(_)
+                | FilterFailure::MaxPerNode(_)
+                | FilterFailure::Cpus
+                | FilterFailure::Memory => {
                     let why = super::filter::refused(&refusal, 1);
                     Some(Better { node, why: format!("{name} may have it, and here: {why}") })
                 }
@@ -61,7 +64,7 @@ impl NodeSet {
         let is_better = (best.faulty, best.weight, &best.spread_counts, best.tail)
             < (score.faulty, score.weight, &score.spread_counts, score.tail);
         let decides = || {
-            let criteria = choice::criteria(probe, group.filling(), &best, &score);
+            let criteria = choice::criteria(probe, group.strategy(), &best, &score);
             criteria.into_iter().find(|criterion| criterion.decides)
         };
         is_better.then(|| Better {

@@ -1,7 +1,7 @@
 //! Tasks that are bound to nodes: those of global services to their node, and those with local volumes to the
 //! nodes that have the files.
 
-use super::filter::Refusal;
+use super::filter::FilterFailure;
 use super::placement_group;
 use crate::ids::NodeId;
 use crate::model::matching;
@@ -227,15 +227,19 @@ impl BoundNodes {
     }
 
     /// Why a node cannot take the task because of its volumes.
-    pub(super) fn refusal(&self, node: NodeId) -> Option<Refusal> {
+    pub(super) fn refusal(&self, node: NodeId) -> Option<FilterFailure> {
         let reason = self.reason.clone().filter(|_| self.is_only && !self.nodes.contains(&node))?;
-        Some(if self.nodes.is_empty() { Refusal::NoHome(reason) } else { Refusal::Volume(reason) })
+        Some(if self.nodes.is_empty() {
+            FilterFailure::NoHome(reason)
+        } else {
+            FilterFailure::Volume(reason)
+        })
     }
 }
 
 /// Advice on how to start a task without the files for which it waits.
 fn fix_hint(task: &Task) -> String {
-    let by_hand = task.spec.containers.iter().any(|container| container.profile.standalone);
+    let by_hand = task.spec.containers.iter().any(|container| container.options.standalone);
     match by_hand {
         true => String::new(),
         false => format!(

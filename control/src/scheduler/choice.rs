@@ -4,7 +4,7 @@ use super::filter;
 use super::group::Score;
 use super::node_set::{NodeSet, Ranking};
 use crate::ids::NodeId;
-use crate::model::{Filling, Preference, Task};
+use crate::model::{PlacementStrategy, Preference, Task};
 use crate::state::State;
 use crate::time::Timestamp;
 
@@ -39,7 +39,7 @@ pub struct Criterion {
 /// The rank of a task's node if the task were placed now.
 pub(crate) fn choice(state: &State, now: Timestamp, task: &Task, node: NodeId) -> Choice {
     let mut node_set = NodeSet::new(state, now, Some(task.id));
-    let Ranking { able, unable, filling } = node_set.rank_nodes(state, task);
+    let Ranking { able, unable, strategy } = node_set.rank_nodes(state, task);
     let position = able.iter().position(|(score, _)| score.node == node);
     let mut choice = Choice {
         rank: position.map_or(0, |position| position as u32 + 1),
@@ -52,12 +52,17 @@ pub(crate) fn choice(state: &State, now: Timestamp, task: &Task, node: NodeId) -
     let other = able.iter().find(|(score, _)| score.node != node);
     choice.other = other.map(|(_, node)| node.hostname.clone());
     if let (Some(position), Some((there, _))) = (position, other) {
-        choice.criteria = criteria(task, filling, &able[position].0, there);
+        choice.criteria = criteria(task, strategy, &able[position].0, there);
     }
     choice
 }
 
-pub(super) fn criteria(task: &Task, filling: Filling, here: &Score, there: &Score) -> Vec<Criterion> {
+pub(super) fn criteria(
+    task: &Task,
+    strategy: PlacementStrategy,
+    here: &Score,
+    there: &Score,
+) -> Vec<Criterion> {
     let mut criteria = Vec::new();
     let mut add = |what: String, is: bool, one: String, other: String, order: bool| {
         // A criterion that applies to neither node is left out.
@@ -83,13 +88,13 @@ pub(super) fn criteria(task: &Task, filling: Filling, here: &Score, there: &Scor
     let name = &task.service_name;
     let share = |of: u64| format!("{} %", (u64::MAX - of) / 20_000);
     let (mine, theirs) = (here.tail, there.tail);
-    match filling {
-        Filling::Spread => {
+    match strategy {
+        PlacementStrategy::Spread => {
             let what = format!("tasks of {name} on it");
             add(what, true, mine[0].to_string(), theirs[0].to_string(), mine[0] != theirs[0]);
             add("tasks on it".into(), true, mine[1].to_string(), theirs[1].to_string(), mine[1] != theirs[1]);
         }
-        Filling::BinPack => {
+        PlacementStrategy::BinPack => {
             add("reserved with it".into(), true, share(mine[0]), share(theirs[0]), mine[0] != theirs[0]);
             let tasks = |of: u64| (u64::MAX - of).to_string();
             add("tasks on it".into(), true, tasks(mine[1]), tasks(theirs[1]), mine[1] != theirs[1]);

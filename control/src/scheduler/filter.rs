@@ -10,7 +10,7 @@ use std::fmt;
 
 /// The first reason for which a node was excluded, in the order in which the filters run.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Refusal {
+pub(crate) enum FilterFailure {
     Unseen,
     Paused,
     Drained,
@@ -39,38 +39,38 @@ const LISTED_DEVICES_MAX: usize = 8;
 
 /// Checks the node properties that cannot change during a pass. Disk pressure does not exclude a node to which the task
 /// is bound (`is_bound`), because it could not run anywhere else.
-pub(super) fn closed(capacity: &NodeCapacity, spec: &TaskSpec, is_bound: bool) -> Option<Refusal> {
+pub(super) fn closed(capacity: &NodeCapacity, spec: &TaskSpec, is_bound: bool) -> Option<FilterFailure> {
     let node = &capacity.node;
     if node.status != NodeStatus::Ready {
-        return Some(Refusal::Unseen);
+        return Some(FilterFailure::Unseen);
     }
     match node.availability {
         Availability::Active => {}
-        Availability::Pause => return Some(Refusal::Paused),
-        Availability::Drain => return Some(Refusal::Drained),
+        Availability::Pause => return Some(FilterFailure::Paused),
+        Availability::Drain => return Some(FilterFailure::Drained),
     }
     if node.description.shutting_down {
-        return Some(Refusal::ShuttingDown);
+        return Some(FilterFailure::ShuttingDown);
     }
     if !level::knows(node, spec) {
-        return Some(Refusal::Outdated(level::of_task(spec)));
+        return Some(FilterFailure::Outdated(level::of_task(spec)));
     }
     let placement = &spec.placement;
     if let Some(unmet) = placement.constraints.iter().find(|c| !matching::holds(c, node)) {
-        return Some(Refusal::Constraint(unmet.to_string()));
+        return Some(FilterFailure::Constraint(unmet.to_string()));
     }
     if !matching::is_built_for(placement, node) {
-        return Some(Refusal::Platform);
+        return Some(FilterFailure::Platform);
     }
     let mut taints = matching::untolerated(placement, node);
     if let Some(taint) = taints.find(|taint| taint.effect != Effect::PreferNoSchedule) {
-        return Some(Refusal::Taint(taint.to_string()));
+        return Some(FilterFailure::Taint(taint.to_string()));
     }
-    let devices = spec.containers.iter().flat_map(|container| &container.profile.devices);
+    let devices = spec.containers.iter().flat_map(|container| &container.options.devices);
     let mut named = devices.filter(|device| device.is_cdi());
     let missing = named.find(|device| !node.description.devices.contains(&device.source));
-    let missing = missing.map(|device| Refusal::Device(device.source.clone()));
-    missing.or_else(|| (node.has_disk_pressure() && !is_bound).then_some(Refusal::DiskPressure))
+    let missing = missing.map(|device| FilterFailure::Device(device.source.clone()));
+    missing.or_else(|| (node.has_disk_pressure() && !is_bound).then_some(FilterFailure::DiskPressure))
 }
 
 /// Checks that the node has enough free resources for a task. `same` is the number of its service's tasks there.
@@ -79,44 +79,44 @@ pub(super) fn full(
     spec: &TaskSpec,
     same: u32,
     ports: &HostPorts,
-) -> Option<Refusal> {
+) -> Option<FilterFailure> {
     let max = spec.placement.max_per_node;
     if max != 0 && same >= max {
-        return Some(Refusal::MaxPerNode(max));
+        return Some(FilterFailure::MaxPerNode(max));
     }
     let wanted = spec.resources.reservations;
     if wanted.nano_cpus > capacity.free.nano_cpus {
-        return Some(Refusal::Cpus);
+        return Some(FilterFailure::Cpus);
     }
     if wanted.memory_bytes > capacity.free.memory_bytes {
-        return Some(Refusal::Memory);
+        return Some(FilterFailure::Memory);
     }
     let left = |kind| capacity.generic.get(kind).map_or(0, crate::model::GenericResource::len);
     if let Some((kind, _)) = spec.resources.generic.iter().find(|(kind, count)| **count > left(*kind)) {
-        return Some(Refusal::Generic(kind.clone()));
+        return Some(FilterFailure::Generic(kind.clone()));
     }
     let taken = ports.iter().find(|port| capacity.host_ports.contains(port));
-    taken.map(|(port, _)| Refusal::HostPort(*port))
+    taken.map(|(port, _)| FilterFailure::HostPort(*port))
 }
 
 /// How far a rejected node is from fitting. Failing a later filter is closer; ties go to the smaller shortfall.
 type Distance = (std::cmp::Reverse<u8>, u64);
 
 /// Describes the missing resource, with the distance; `None` for a node that is not available.
-fn miss(refusal: &Refusal, capacity: &NodeCapacity, spec: &TaskSpec) -> Option<(Distance, String)> {
+fn miss(refusal: &FilterFailure, capacity: &NodeCapacity, spec: &TaskSpec) -> Option<(Distance, String)> {
     let (host, description) = (&capacity.node.hostname, &capacity.node.description);
     let wanted = spec.resources.reservations;
     let share = |missing: u64, requested: u64| missing.saturating_mul(1_000_000) / requested.max(1);
     let (stage, share, text) = match refusal {
-        Refusal::Unseen
-        | Refusal::Paused
-        | Refusal::Drained
-        | Refusal::ShuttingDown
-        | Refusal::Volume(_)
-        | Refusal::NoHome(_) => {
+        FilterFailure::Unseen
+        | FilterFailure::Paused
+        | FilterFailure::Drained
+        | FilterFailure::ShuttingDown
+        | FilterFailure::Volume(_)
+        | FilterFailure::NoHome(_) => {
             return None;
         }
-        Refusal::Outdated(level) => {
+        FilterFailure::Outdated(level) => {
             let text = format!(
                 "{host} runs rswarm {} of level {}, and this needs {level}",
                 description.engine_version,
@@ -124,7 +124,7 @@ fn miss(refusal: &Refusal, capacity: &NodeCapacity, spec: &TaskSpec) -> Option<(
             );
             (0, 0, text)
         }
-        Refusal::Constraint(_) => {
+        FilterFailure::Constraint(_) => {
             let constraints = &spec.placement.constraints;
             let unmet = constraints.iter().find(|c| !matching::holds(c, &capacity.node))?;
             let value = matching::value(&unmet.key, &capacity.node);
@@ -134,9 +134,9 @@ fn miss(refusal: &Refusal, capacity: &NodeCapacity, spec: &TaskSpec) -> Option<(
             };
             (1, 0, text)
         }
-        Refusal::Platform => (2, 0, format!("{host} is {}/{}", description.os, description.arch)),
-        Refusal::Taint(taint) => (3, 0, format!("{host} is tainted {taint}")),
-        Refusal::Device(name) => {
+        FilterFailure::Platform => (2, 0, format!("{host} is {}/{}", description.os, description.arch)),
+        FilterFailure::Taint(taint) => (3, 0, format!("{host} is tainted {taint}")),
+        FilterFailure::Device(name) => {
             let kind = cdi_name(name).map_or("", |(kind, _)| kind);
             let same = |other: &&String| cdi_name(other).is_some_and(|(its, _)| its == kind);
             let others: Vec<&str> = description
@@ -152,24 +152,24 @@ fn miss(refusal: &Refusal, capacity: &NodeCapacity, spec: &TaskSpec) -> Option<(
             };
             (4, 0, text)
         }
-        Refusal::DiskPressure => (4, 0, format!("the disk of {host} is nearly full")),
-        Refusal::Affinity(_) => (4, 0, String::new()),
-        Refusal::MaxPerNode(_) => (5, 0, String::new()),
-        Refusal::Cpus => {
+        FilterFailure::DiskPressure => (4, 0, format!("the disk of {host} is nearly full")),
+        FilterFailure::Affinity(_) => (4, 0, String::new()),
+        FilterFailure::MaxPerNode(_) => (5, 0, String::new()),
+        FilterFailure::Cpus => {
             let missing = wanted.nano_cpus - capacity.free.nano_cpus;
             (6, share(missing, wanted.nano_cpus), format!("{host} lacks {} CPUs", Cpus(missing)))
         }
-        Refusal::Memory => {
+        FilterFailure::Memory => {
             let missing = wanted.memory_bytes - capacity.free.memory_bytes;
             (7, share(missing, wanted.memory_bytes), format!("{host} lacks {}", Bytes(missing)))
         }
-        Refusal::Generic(kind) => {
+        FilterFailure::Generic(kind) => {
             let requested = spec.resources.generic.get(kind).copied().unwrap_or(0);
             let missing = requested
                 - capacity.generic.get(kind).map_or(0, crate::model::GenericResource::len).min(requested);
             (8, share(missing, requested), format!("{host} lacks {missing} {kind}"))
         }
-        Refusal::HostPort(port) => (9, 0, format!("{host} has port {port} in use")),
+        FilterFailure::HostPort(port) => (9, 0, format!("{host} has port {port} in use")),
     };
     Some(((std::cmp::Reverse(stage), share), text))
 }
@@ -205,15 +205,15 @@ impl fmt::Display for Bytes {
 
 /// The excluded nodes, counted by reason.
 #[derive(Default)]
-pub(crate) struct Refusals {
-    counts: BTreeMap<Refusal, u32>,
+pub(crate) struct FilterFailures {
+    counts: BTreeMap<FilterFailure, u32>,
     nearest: Option<(Distance, String)>,
     /// Advice for the user; empty if the reasons are self-explanatory.
     pub(super) fix_hint: String,
 }
 
-impl Refusals {
-    pub(super) fn add(&mut self, refusal: Refusal, capacity: &NodeCapacity, spec: &TaskSpec) {
+impl FilterFailures {
+    pub(super) fn add(&mut self, refusal: FilterFailure, capacity: &NodeCapacity, spec: &TaskSpec) {
         if let Some((distance, text)) = miss(&refusal, capacity, spec)
             && self.nearest.as_ref().is_none_or(|(nearest, _)| distance < *nearest)
         {
@@ -233,7 +233,7 @@ impl Refusals {
     }
 
     /// Each reason as a message, in the order of the filters, then the node that came closest, and the advice.
-    pub(crate) fn words(&self) -> Vec<String> {
+    pub(crate) fn message(&self) -> Vec<String> {
         let mut text: Vec<String> = self.reasons().into_iter().map(|(text, _)| text).collect();
         let more = [self.nearest(), &self.fix_hint].into_iter().filter(|text| !text.is_empty());
         text.extend(more.map(str::to_owned));
@@ -241,27 +241,29 @@ impl Refusals {
     }
 }
 
-pub(super) fn refused(refusal: &Refusal, count: u32) -> String {
+pub(super) fn refused(refusal: &FilterFailure, count: u32) -> String {
     let (nodes, are) = if count == 1 { ("node", "is") } else { ("nodes", "are") };
     match refusal {
-        Refusal::Unseen => format!("{count} {nodes} not ready"),
-        Refusal::Paused => format!("{count} {nodes} {are} paused"),
-        Refusal::Drained => format!("{count} {nodes} {are} drained"),
-        Refusal::ShuttingDown => format!("{count} {nodes} {are} shutting down"),
-        Refusal::Outdated(_) => format!("rswarm is too old for the options asked for on {count} {nodes}"),
-        Refusal::Constraint(text) => format!("{text} does not hold on {count} {nodes}"),
-        Refusal::Platform => format!("unsupported platform on {count} {nodes}"),
-        Refusal::Taint(taint) => format!("taint {taint} is not tolerated on {count} {nodes}"),
-        Refusal::Device(name) => format!("there is no device {name} on {count} {nodes}"),
-        Refusal::DiskPressure => format!("disk pressure on {count} {nodes}"),
-        Refusal::Affinity(rule) => format!("{rule} on {count} {nodes}"),
-        Refusal::MaxPerNode(max) => format!("max replicas per node ({max}) reached on {count} {nodes}"),
-        Refusal::Cpus => format!("insufficient CPUs on {count} {nodes}"),
-        Refusal::Memory => format!("insufficient memory on {count} {nodes}"),
-        Refusal::Generic(kind) => format!("insufficient {kind} on {count} {nodes}"),
-        Refusal::HostPort(port) => format!("host port {port} already in use on {count} {nodes}"),
-        Refusal::Volume(files) => format!("{files}, not on {count} {nodes}"),
-        Refusal::NoHome(reason) => format!("waiting for its data: {reason}"),
+        FilterFailure::Unseen => format!("{count} {nodes} not ready"),
+        FilterFailure::Paused => format!("{count} {nodes} {are} paused"),
+        FilterFailure::Drained => format!("{count} {nodes} {are} drained"),
+        FilterFailure::ShuttingDown => format!("{count} {nodes} {are} shutting down"),
+        FilterFailure::Outdated(_) => {
+            format!("rswarm is too old for the options asked for on {count} {nodes}")
+        }
+        FilterFailure::Constraint(text) => format!("{text} does not hold on {count} {nodes}"),
+        FilterFailure::Platform => format!("unsupported platform on {count} {nodes}"),
+        FilterFailure::Taint(taint) => format!("taint {taint} is not tolerated on {count} {nodes}"),
+        FilterFailure::Device(name) => format!("there is no device {name} on {count} {nodes}"),
+        FilterFailure::DiskPressure => format!("disk pressure on {count} {nodes}"),
+        FilterFailure::Affinity(rule) => format!("{rule} on {count} {nodes}"),
+        FilterFailure::MaxPerNode(max) => format!("max replicas per node ({max}) reached on {count} {nodes}"),
+        FilterFailure::Cpus => format!("insufficient CPUs on {count} {nodes}"),
+        FilterFailure::Memory => format!("insufficient memory on {count} {nodes}"),
+        FilterFailure::Generic(kind) => format!("insufficient {kind} on {count} {nodes}"),
+        FilterFailure::HostPort(port) => format!("host port {port} already in use on {count} {nodes}"),
+        FilterFailure::Volume(files) => format!("{files}, not on {count} {nodes}"),
+        FilterFailure::NoHome(reason) => format!("waiting for its data: {reason}"),
     }
 }
 
@@ -292,9 +294,9 @@ pub fn lack(note: &str) -> &'static str {
     LACKS.iter().find(|(part, _)| note.contains(part)).map_or("other", |(_, word)| *word)
 }
 
-impl fmt::Display for Refusals {
+impl fmt::Display for FilterFailures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.words().as_slice() {
+        match self.message().as_slice() {
             [] => f.write_str("no suitable node (the cluster has no nodes)"),
             text => write!(f, "no suitable node ({})", text.join("; ")),
         }
@@ -308,23 +310,23 @@ mod tests {
     #[test]
     fn each_reason_has_a_word_for_metrics() {
         for (refusal, word) in [
-            (Refusal::Unseen, "node"),
-            (Refusal::Paused, "node"),
-            (Refusal::Drained, "node"),
-            (Refusal::ShuttingDown, "node"),
-            (Refusal::Outdated(3), "version"),
-            (Refusal::Constraint("node.role==worker".into()), "constraint"),
-            (Refusal::Platform, "platform"),
-            (Refusal::Taint("gpu=yes:NoSchedule".into()), "taint"),
-            (Refusal::Device("vendor.com/gpu=0".into()), "device"),
-            (Refusal::Affinity("no task of db runs".into()), "other"),
-            (Refusal::DiskPressure, "disk"),
-            (Refusal::MaxPerNode(2), "max-per-node"),
-            (Refusal::Cpus, "cpus"),
-            (Refusal::Memory, "memory"),
-            (Refusal::Generic("gpu".into()), "resources"),
-            (Refusal::HostPort(80), "port"),
-            (Refusal::Volume("the volume data is on n1".into()), "volume"),
+            (FilterFailure::Unseen, "node"),
+            (FilterFailure::Paused, "node"),
+            (FilterFailure::Drained, "node"),
+            (FilterFailure::ShuttingDown, "node"),
+            (FilterFailure::Outdated(3), "version"),
+            (FilterFailure::Constraint("node.role==worker".into()), "constraint"),
+            (FilterFailure::Platform, "platform"),
+            (FilterFailure::Taint("gpu=yes:NoSchedule".into()), "taint"),
+            (FilterFailure::Device("vendor.com/gpu=0".into()), "device"),
+            (FilterFailure::Affinity("no task of db runs".into()), "other"),
+            (FilterFailure::DiskPressure, "disk"),
+            (FilterFailure::MaxPerNode(2), "max-per-node"),
+            (FilterFailure::Cpus, "cpus"),
+            (FilterFailure::Memory, "memory"),
+            (FilterFailure::Generic("gpu".into()), "resources"),
+            (FilterFailure::HostPort(80), "port"),
+            (FilterFailure::Volume("the volume data is on n1".into()), "volume"),
         ] {
             for count in [1, 2] {
                 let text = refused(&refusal, count);

@@ -7,12 +7,12 @@
 //! best of the heaps' tops, so a decision is linear in the number of leaves, not nodes.
 
 use super::bound_nodes;
-use super::filter::{self, Refusal};
+use super::filter::{self, FilterFailure};
 use super::node_capacity::{HostPorts, NodeCapacity, host_ports};
 use super::node_set::{NodeSet, TaskChange};
 use crate::ids::{NodeId, ServiceId};
 use crate::model::matching;
-use crate::model::{AffinityRule, ConstraintKey, Effect, Filling, Preference, Task, TaskSpec};
+use crate::model::{AffinityRule, ConstraintKey, Effect, PlacementStrategy, Preference, Task, TaskSpec};
 use crate::state::State;
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -75,7 +75,7 @@ struct Term {
     over: Option<usize>,
     demand: AffinityKind,
     /// The description for users, worded to fit before "on 3 nodes".
-    words: String,
+    message: String,
     /// Tasks of the target in each domain.
     near: Vec<u32>,
     /// Total number of the target's tasks.
@@ -88,7 +88,7 @@ pub(super) struct Group {
     spec_version: u64,
     pub(super) spec: Arc<TaskSpec>,
     pub(super) ports: HostPorts,
-    filling: Filling,
+    strategy: PlacementStrategy,
     /// The nodes under disk pressure to which waiting tasks of this group are bound.
     full_homes: BTreeSet<NodeId>,
     terms: Vec<Term>,
@@ -135,7 +135,7 @@ impl Group {
             service: task.service,
             spec_version: task.spec_version,
             ports: host_ports(service.map(AsRef::as_ref)),
-            filling: spec.placement.filling.unwrap_or(node_set.filling),
+            strategy: spec.placement.strategy.unwrap_or(node_set.strategy),
             full_homes: bound_nodes::under_disk_pressure(state, task),
             spec,
             terms,
@@ -226,7 +226,7 @@ impl Group {
         }
     }
 
-    fn closed(&self, capacity: &NodeCapacity) -> Option<Refusal> {
+    fn closed(&self, capacity: &NodeCapacity) -> Option<FilterFailure> {
         filter::closed(capacity, &self.spec, self.full_homes.contains(&capacity.node.id))
     }
 
@@ -313,7 +313,7 @@ impl Group {
                 AffinityKind::Near | AffinityKind::Far => return None,
             }
         }
-        let tail = tail(self.filling, capacity, &self.spec, capacity.staying(self.service));
+        let tail = tail(self.strategy, capacity, &self.spec, capacity.staying(self.service));
         Some(NodeScore { faulty: fixed.faulty, soft: Reverse(soft), tail, node: capacity.node.id })
     }
 
@@ -400,16 +400,16 @@ impl Group {
         })
     }
 
-    pub(super) fn filling(&self) -> Filling {
-        self.filling
+    pub(super) fn strategy(&self) -> PlacementStrategy {
+        self.strategy
     }
 
     /// Why a node cannot take a task; `None` if it can.
-    pub(super) fn refusal(&self, capacity: &NodeCapacity, index: u32) -> Option<Refusal> {
+    pub(super) fn refusal(&self, capacity: &NodeCapacity, index: u32) -> Option<FilterFailure> {
         if let Some(closed) = self.closed(capacity) {
             return Some(closed);
         }
-        let affinity = |term: &Term| Refusal::Affinity(term.words.clone());
+        let affinity = |term: &Term| FilterFailure::Affinity(term.message.clone());
         if let Err(term) = self.common(&self.leaves[self.leaf_of[index as usize] as usize]) {
             return Some(affinity(term));
         }
@@ -425,11 +425,16 @@ impl Group {
 }
 
 /// The tie-breaker of the placement strategy (spread or bin pack); lower is better.
-fn tail(filling: Filling, capacity: &NodeCapacity, spec: &TaskSpec, (same, total): (u32, u32)) -> [u64; 3] {
+fn tail(
+    strategy: PlacementStrategy,
+    capacity: &NodeCapacity,
+    spec: &TaskSpec,
+    (same, total): (u32, u32),
+) -> [u64; 3] {
     let (same, total) = (u64::from(same), u64::from(total));
-    match filling {
-        Filling::Spread => [same, total, 0],
-        Filling::BinPack => [u64::MAX - capacity.fullness(spec), u64::MAX - total, same],
+    match strategy {
+        PlacementStrategy::Spread => [same, total, 0],
+        PlacementStrategy::BinPack => [u64::MAX - capacity.fullness(spec), u64::MAX - total, same],
     }
 }
 
@@ -442,7 +447,7 @@ fn terms(
 ) -> Vec<Term> {
     let mut terms = Vec::new();
     let term =
-        |target, over, demand, text| Term { target, over, demand, words: text, near: Vec::new(), total: 0 };
+        |target, over, demand, text| Term { target, over, demand, message: text, near: Vec::new(), total: 0 };
     for rule in &task.spec.placement.affinities {
         let target = state.service_named(&rule.service).map(|service| service.id);
         let over = rule.over.as_ref().map(|key| column(node_set, key));

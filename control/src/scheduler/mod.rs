@@ -87,13 +87,13 @@ fn has_affinity(task: &Task) -> bool {
 }
 
 /// Why no node can take a task now; `None` if one can.
-pub(crate) fn refusals(state: &State, now: Timestamp, task: &Task) -> Option<filter::Refusals> {
+pub(crate) fn refusals(state: &State, now: Timestamp, task: &Task) -> Option<filter::FilterFailures> {
     NodeSet::new(state, now, None).refusals(state, task)
 }
 
 /// Why no node is eligible for this spec, regardless of free capacity; `None` if one is.
-pub(crate) fn closed(state: &State, spec: &TaskSpec) -> Option<filter::Refusals> {
-    let mut refusals = filter::Refusals::default();
+pub(crate) fn closed(state: &State, spec: &TaskSpec) -> Option<filter::FilterFailures> {
+    let mut refusals = filter::FilterFailures::default();
     for node in state.nodes().filter(|node| node.status != NodeStatus::Left) {
         let capacity = NodeCapacity::new(state, node, state.clock(), None, &BTreeMap::new());
         let may_be_bound = spec.volumes().next().is_some();

@@ -128,7 +128,7 @@ fn can(state: &State, node: &Node, task: &Task) -> bool {
     let tainted = node.taints.iter().any(|taint| {
         taint.effect != Effect::PreferNoSchedule && !placement.tolerations.iter().any(|t| t.covers(taint))
     });
-    let devices = task.spec.containers.iter().flat_map(|container| &container.profile.devices);
+    let devices = task.spec.containers.iter().flat_map(|container| &container.options.devices);
     let equipped = devices
         .filter(|device| device.is_cdi())
         .all(|device| node.description.devices.contains(&device.source));
@@ -216,9 +216,9 @@ fn filled(state: &State, node: &Node, task: &Task) -> Vec<u64> {
     let total = held.iter().filter(|task| task.is_wanted()).count() as u64;
     let same = near(state, node, task.service, None) as u64;
     let settings = &state.cluster().expect("a cluster").settings;
-    match task.spec.placement.filling.unwrap_or(settings.placement) {
-        Filling::Spread => vec![same, total],
-        Filling::BinPack => {
+    match task.spec.placement.strategy.unwrap_or(settings.placement) {
+        PlacementStrategy::Spread => vec![same, total],
+        PlacementStrategy::BinPack => {
             let share = |of: fn(&Resources) -> u64| {
                 let tasks = held.iter().map(AsRef::as_ref).chain([task]);
                 let used: u64 = tasks.map(|task| of(&task.spec.resources.reservations)).sum();

@@ -2,13 +2,13 @@
 
 use super::bound_nodes;
 use super::capacity_cache::CapacityCache;
-use super::filter::{Refusal, Refusals};
+use super::filter::{FilterFailure, FilterFailures};
 use super::group::{Group, Score};
 use super::node_capacity::{HostPorts, NodeCapacity, all_host_ports, host_ports};
 use super::outlook::note_leaving;
 use crate::ids::{NodeId, ServiceId, TaskId};
 use crate::model::matching;
-use crate::model::{AffinityRule, Claims, ConstraintKey, Filling, Node, Slot, Task};
+use crate::model::{AffinityRule, Claims, ConstraintKey, Node, PlacementStrategy, Slot, Task};
 use crate::plan::PlanBuilder;
 use crate::state::State;
 use crate::time::Timestamp;
@@ -22,7 +22,7 @@ const GROUPS_MAX: usize = 8;
 /// The nodes, including the effect of the placements so far.
 pub(crate) struct NodeSet {
     pub(super) capacities: Vec<NodeCapacity>,
-    pub(super) filling: Filling,
+    pub(super) strategy: PlacementStrategy,
     /// The nodes that got a task or lost one, with the task's service, in order.
     pub(super) affected: Vec<(u32, ServiceId, TaskChange)>,
     columns: Vec<Column>,
@@ -47,8 +47,8 @@ pub(super) enum TaskChange {
 #[derive(Default)]
 pub(super) struct Ranking {
     pub(super) able: Vec<(Score, Arc<Node>)>,
-    pub(super) unable: Vec<(Refusal, NodeId)>,
-    pub(super) filling: Filling,
+    pub(super) unable: Vec<(FilterFailure, NodeId)>,
+    pub(super) strategy: PlacementStrategy,
 }
 
 /// The nodes grouped by one attribute into topology domains, over which a service can be spread.
@@ -89,7 +89,8 @@ impl NodeSet {
                 keep_apart.entry(rule.service.clone()).or_default().push((service.id, rule.over.clone()));
             }
         }
-        let filling = state.cluster().map_or(Filling::default(), |cluster| cluster.settings.placement);
+        let strategy =
+            state.cluster().map_or(PlacementStrategy::default(), |cluster| cluster.settings.placement);
         let moving = state.services().filter_map(|service| service.rebalance.as_ref());
         let moving =
             moving.flat_map(|rebalance| rebalance.moving.keys()).filter_map(|task| state.task(*task));
@@ -100,7 +101,7 @@ impl NodeSet {
         }
         Self {
             capacities,
-            filling,
+            strategy,
             affected: Vec::new(),
             columns: Vec::new(),
             places,
@@ -179,13 +180,14 @@ impl NodeSet {
     }
 
     /// Why no node can take a task; `None` if one can.
-    pub(crate) fn refusals(&mut self, state: &State, task: &Task) -> Option<Refusals> {
+    pub(crate) fn refusals(&mut self, state: &State, task: &Task) -> Option<FilterFailures> {
         self.prepare(state, task);
         let group = self.groups.last()?;
-        let mut refusals = Refusals::default();
-        let asked = |capacity: &&NodeCapacity| task.slot.node().is_none_or(|node| node == capacity.node.id);
+        let mut refusals = FilterFailures::default();
+        let requested =
+            |capacity: &&NodeCapacity| task.slot.node().is_none_or(|node| node == capacity.node.id);
         let home = bound_nodes::of(state, task);
-        for (index, capacity) in (0u32..).zip(&self.capacities).filter(|(_, capacity)| asked(capacity)) {
+        for (index, capacity) in (0u32..).zip(&self.capacities).filter(|(_, capacity)| requested(capacity)) {
             let refusal = elsewhere(home.as_ref(), capacity).or_else(|| group.refusal(capacity, index))?;
             refusals.add(refusal, capacity, &group.spec);
         }
@@ -217,7 +219,7 @@ impl NodeSet {
             }
         }
         rank_nodes.able.sort_by(|(one, _), (other, _)| one.cmp(other));
-        rank_nodes.filling = group.filling();
+        rank_nodes.strategy = group.strategy();
         rank_nodes
     }
 
@@ -278,6 +280,6 @@ impl NodeSet {
 }
 
 /// The refusal of a node that does not have the volume for which a task waits.
-fn elsewhere(home: Option<&bound_nodes::BoundNodes>, capacity: &NodeCapacity) -> Option<Refusal> {
+fn elsewhere(home: Option<&bound_nodes::BoundNodes>, capacity: &NodeCapacity) -> Option<FilterFailure> {
     home?.refusal(capacity.node.id)
 }

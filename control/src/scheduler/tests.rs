@@ -9,7 +9,7 @@ use expect_test::{Expect, expect};
 /// tasks are written `service@node`. `ask` is the service of the task to place, with its reservation in GiB
 /// and its constraints.
 #[allow(clippy::needless_pass_by_value)]
-fn case(name: &str, nodes: &str, running: &str, ask: &str, outcome: Expect) {
+fn case(name: &str, nodes: &str, running: &str, request: &str, outcome: Expect) {
     let mut testbed = Testbed::new();
     for text in nodes.split_whitespace() {
         let (text, label) = text.split_once('/').unwrap_or((text, ""));
@@ -30,7 +30,7 @@ fn case(name: &str, nodes: &str, running: &str, ask: &str, outcome: Expect) {
         let (service, host) = text.split_once('@').expect("service@node");
         place(&mut testbed, service, host);
     }
-    let mut words = ask.split_whitespace();
+    let mut words = request.split_whitespace();
     let (service, memory) = words.next().and_then(|word| word.split_once(':')).expect("service:GiB");
     let constraints: Vec<Constraint> = words.map(|word| word.parse().expect("a constraint")).collect();
     let wanted = with_task(spec(&format!("{service}-asked"), 1), |task| {
@@ -48,9 +48,9 @@ fn case(name: &str, nodes: &str, running: &str, ask: &str, outcome: Expect) {
     testbed.tick();
     let task = testbed.tasks(id).pop().expect("a task was created");
     let host = task.node.and_then(|node| testbed.state.node(node)).map(|node| node.hostname.clone());
-    let answer = host.unwrap_or(task.note.clone());
+    let response = host.unwrap_or(task.note.clone());
     println!("{name}");
-    outcome.assert_eq(&answer.replace("1 node is drained; ", "").replace("1 node is drained", ""));
+    outcome.assert_eq(&response.replace("1 node is drained; ", "").replace("1 node is drained", ""));
 }
 
 /// Gives a service another task on this node.
@@ -127,13 +127,13 @@ fn set(task: &mut TaskSpec, option: &str) {
         "near" => placement.affinities.push(Affinity::parse(AffinityRule::Together, value).expect("a rule")),
         "far" => placement.affinities.push(Affinity::parse(AffinityRule::Apart, value).expect("a rule")),
         "tolerate" => placement.tolerations.push(value.parse().expect("a toleration")),
-        "fill" => placement.filling = Some(Filling::BinPack).filter(|_| value == "binpack"),
+        "fill" => placement.strategy = Some(PlacementStrategy::BinPack).filter(|_| value == "binpack"),
         "memory" => task.resources.reservations.memory_bytes = value.parse::<u64>().expect("MiB") * MIB,
         "generic" => {
             let need: GenericResourceRequest = value.parse().expect("a need");
             task.resources.generic.insert(need.kind, need.count);
         }
-        "device" => task.containers[0].profile.devices.push(Device::named(value)),
+        "device" => task.containers[0].options.devices.push(Device::named(value)),
         "platform" => {
             let (os, arch) = value.split_once('/').expect("os/arch");
             placement.platforms.push(Platform { os: os.into(), arch: arch.into() });
@@ -209,11 +209,11 @@ fn an_ended_task_returns_its_resources() {
     let asks = |name: &str| with_task(spec(name, 1), |task| set(task, "generic nic=1"));
     let first = testbed.service(asks("first"));
     testbed.settle();
-    let told = |testbed: &Testbed| {
+    let output = |testbed: &Testbed| {
         let tasks = crate::assignment::of(&testbed.state, node).tasks;
         tasks.values().filter(|task| task.is_wanted()).flat_map(|task| task.generic_env()).collect::<Vec<_>>()
     };
-    assert_eq!(told(&testbed), [("DOCKER_RESOURCE_NIC".to_owned(), "eth1".to_owned())]);
+    assert_eq!(output(&testbed), [("DOCKER_RESOURCE_NIC".to_owned(), "eth1".to_owned())]);
     testbed.service(asks("second"));
     testbed.tick();
     assert!(homes(&testbed).contains("insufficient nic on 1 node; n1 lacks 1 nic"), "{}", homes(&testbed));
@@ -503,14 +503,14 @@ mod like_the_naive_one {
 #[test]
 fn a_node_that_would_leave_an_option_out_is_not_asked_to_run_it() {
     let mut testbed = Testbed::new();
-    let founder = crate::admission::first_ids(crate::testing::init().id_seed).1;
+    let bootstrap_node = crate::admission::first_ids(crate::testing::init().id_seed).1;
     let (old, new) = (testbed.node("old", 64), testbed.node("new", 64));
-    for (node, level) in [(founder, crate::level::LATEST), (old, 1), (new, crate::level::LATEST)] {
+    for (node, level) in [(bootstrap_node, crate::level::LATEST), (old, 1), (new, crate::level::LATEST)] {
         testbed.alter(node, |node| node.description.level = level);
     }
     testbed.tick();
     let own_users = |name: &str, replicas| {
-        with_task(spec(name, replicas), |task| task.containers[0].profile.userns = Userns::Auto)
+        with_task(spec(name, replicas), |task| task.containers[0].options.userns = Userns::Auto)
     };
     let plain = testbed.service(spec("plain", 2));
     let safe = testbed.service(own_users("safe", 2));

@@ -1,6 +1,6 @@
 //! Changes: the facts that the log records and every manager applies.
 
-use super::Answer;
+use super::RequestResult;
 use super::{Object, RequestId};
 use crate::ids::{ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId};
 use crate::model::{
@@ -75,7 +75,7 @@ declare! {
         SetClockBack [level 6],
         /// Records an idempotency key, so that a retry of the request gets the same response. Stale if the request was
         /// already applied.
-        Once { request: RequestId, answer: Answer } [level 2],
+        Once { request: RequestId, answer: RequestResult } [level 2],
 
         /// Adds a machine that joined. Its number must be the next, and its id must be derived from that. `apply`
         /// sets a manager's `raft` and the metadata except for the number, whatever their values here.
@@ -100,7 +100,7 @@ declare! {
         /// Forces a new cluster with one manager, at its current address, after quorum loss. The epoch `incarnation`
         /// must be greater than the cluster's. The other managers keep their role and lose their Raft membership, until
         /// they rejoin without their old log.
-        StartAnew { incarnation: u64, node: NodeId, addr: String },
+        StartAnew { epoch: u64, node: NodeId, addr: String },
         /// Gives a new Raft member ID to a manager that has none, or whose log is lost: under the old ID it may have
         /// cast votes that are no longer recorded.
         Reseat { node: NodeId, lost: Option<RaftId> },
@@ -195,7 +195,7 @@ declare! {
         /// Changes the desired state of a task. Moving backwards is stale.
         SetDesired { task: TaskId, desired: Desired },
         /// Updates a running task in place to its service's current spec, which differs only in resource amounts.
-        Retune { task: TaskId, spec_version: u64 } [level 3],
+        UpdateInPlace { task: TaskId, spec_version: u64 } [level 3],
         /// Records a node's report about a task. Never stale: ignored if it contains nothing new, or comes from
         /// another node than the task's.
         Report(report: Report),
@@ -312,7 +312,7 @@ impl Report {
     }
 
     /// Whether the report contains anything new about the task, and comes from the task's own node.
-    pub fn is_news(&self, task: &Task) -> bool {
+    pub fn is_change(&self, task: &Task) -> bool {
         let status = &task.status;
         let differs = self.message != status.message
             || self.error != status.error

@@ -53,7 +53,7 @@ pub enum Subject {
     },
 }
 
-words! {
+message! {
     /// An action on an object.
     Action {
         /// It was created. For a container: its image and file systems are ready.
@@ -186,7 +186,7 @@ impl EventCollector {
                 let failure = certificate.failure.as_ref().filter(|failure| failure.lasts())?;
                 let was_known = before.certificate(&certificate.host) == Some(certificate);
                 (!was_known)
-                    .then(|| (format!("certificate.{}", certificate.host), truncate_error(&failure.words)))
+                    .then(|| (format!("certificate.{}", certificate.host), truncate_error(&failure.message)))
             });
             attributes.extend(failing);
         }

@@ -21,7 +21,7 @@ pub(crate) use apply::Transaction;
 pub use change::{Change, NewTask, Proposal, Report, Rollback};
 pub use contents::UNREFERENCED_PAYLOAD_TTL;
 pub use requests::{ParseRequestIdError, REQUEST_RETENTION, RETAINED_REQUESTS_MAX, RequestId, Requests};
-pub use response::Answer;
+pub use response::RequestResult;
 pub use snapshot::Snapshot;
 
 use crate::ids::*;
@@ -52,7 +52,7 @@ macro_rules! define {
             removed_nodes: OrdMap<NodeId, Timestamp>,
             volumes: OrdMap<NodeId, Arc<BTreeSet<String>>>,
             gateways: OrdMap<(NodeId, NetworkId), Ipv4Addr>,
-            requests: Requests<Answer>,
+            requests: Requests<RequestResult>,
             events: Vector<Arc<events::Event>>,
             forgotten: u64,
             // Indexes, which are derived from the fields above.
@@ -173,7 +173,7 @@ impl State {
     }
 
     /// The response to a request, if it was applied and is still stored.
-    pub fn answered(&self, request: RequestId) -> Option<Answer> {
+    pub fn answered(&self, request: RequestId) -> Option<RequestResult> {
         self.requests.answer(request).copied()
     }
 

@@ -5,7 +5,7 @@ use crate::ids::{ContentId, NetworkId, NodeId, PayloadId, ServiceId};
 declare! {
     /// The response to a request, valid once its changes are applied.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub enum Answer [level 2] {
+    pub enum RequestResult [level 2] {
         /// The request succeeded, or needed no changes.
         Done,
         /// The service that was created or changed.

@@ -1,6 +1,6 @@
 //! The state as plain lists, for storage.
 
-use super::{Answer, RequestId, State};
+use super::{RequestId, RequestResult, State};
 use crate::field::Field;
 use crate::ids::{NetworkId, NodeId};
 use crate::model::*;
@@ -35,7 +35,7 @@ macro_rules! define {
             pub volumes: Vec<(NodeId, Arc<BTreeSet<String>>)>,
             pub gateways: Vec<(NodeId, NetworkId, Ipv4Addr)>,
             /// The most recently applied requests, oldest first.
-            pub requests: Vec<(RequestId, Timestamp, Answer)>,
+            pub requests: Vec<(RequestId, Timestamp, RequestResult)>,
             /// The last events, oldest first.
             pub events: Vec<Arc<Event>>,
             /// The log index of the last event that is not included; 0 if all are.

@@ -280,5 +280,5 @@ fn shares_between_replicas(service: &Service) -> bool {
 
 /// Whether the service is a standalone container created by `rswarm run`.
 pub(crate) fn is_standalone(service: &Service) -> bool {
-    service.spec.task.containers.iter().any(|container| container.profile.standalone)
+    service.spec.task.containers.iter().any(|container| container.options.standalone)
 }

@@ -214,7 +214,7 @@ fn new_limits_are_sent_once_and_again_to_tasks_of_an_earlier_daemon() {
         assigned([task])
     };
     let retunes = |effects: Vec<Effect>| {
-        effects.iter().filter(|effect| matches!(effect.action, Action::Retune { .. })).count()
+        effects.iter().filter(|effect| matches!(effect.action, Action::UpdateInPlace { .. })).count()
     };
     let mut worker = running();
     assert_eq!(retunes(worker.assign(&with(0))), 0, "it was started with these");
@@ -237,7 +237,7 @@ fn new_versions_of_files_are_sent_to_running_tasks() {
     let with = |payload: u64| {
         let mut task = started(task(1, Desired::Running));
         let file = ContentFile { name: "app".into(), payload: PayloadId(payload), ..ContentFile::default() };
-        Arc::make_mut(&mut task.spec).containers[0].profile.configs.push(file);
+        Arc::make_mut(&mut task.spec).containers[0].options.configs.push(file);
         assigned([task])
     };
     let mut worker = fresh();

@@ -33,11 +33,11 @@ fn the_page_of_swarms_behaviours_names_what_exists() {
 fn each_of_swarms_behaviours_in_orchestration_has_a_row() {
     let page = include_str!("../../../docs/swarm-behaviours.md");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| ")?.split(" |").next());
-    let told: BTreeSet<String> = rows.flat_map(ids).collect();
+    let output: BTreeSet<String> = rows.flat_map(ids).collect();
     for (section, count) in SECTIONS {
         for number in 1..=count {
             let id = format!("{section}{number:02}");
-            assert!(told.contains(&id), "{id} has no row");
+            assert!(output.contains(&id), "{id} has no row");
         }
     }
 }

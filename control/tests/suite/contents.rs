@@ -1,7 +1,7 @@
 //! Configs in scripts.
 
 use crate::world::World;
-use rswarm_control::admission::{Answer, ContentSpec, Request};
+use rswarm_control::admission::{ContentSpec, Request, RequestResult};
 use rswarm_control::model::{ContentFile, ContentKind, OnChange, Opaque};
 use std::fmt::Write;
 
@@ -9,7 +9,7 @@ use std::fmt::Write;
 pub fn put(world: &mut World, name: &str, text: &str) -> Result<(), String> {
     let kind = ContentKind::Config;
     let added = world.ask(&Request::AddPayload(Opaque(text.as_bytes().into())));
-    let Answer::Payload(payload) = added.map_err(|refused| refused.to_string())? else {
+    let RequestResult::Payload(payload) = added.map_err(|rejected| rejected.to_string())? else {
         panic!("bytes that are added have an id")
     };
     let request = match world.state.content_named(kind, name) {
@@ -24,7 +24,7 @@ pub fn put(world: &mut World, name: &str, text: &str) -> Result<(), String> {
             payload: Some(payload),
         },
     };
-    world.ask(&request).map_err(|refused| refused.to_string())?;
+    world.ask(&request).map_err(|rejected| rejected.to_string())?;
     world.settle();
     Ok(())
 }
@@ -40,7 +40,7 @@ pub fn files(world: &World, service: &str, out: &mut String) {
     let mut tasks: Vec<_> = all.iter().filter(|task| task.is_live() && task.is_wanted()).collect();
     tasks.sort_by_key(|task| task.slot);
     for task in tasks {
-        let configs = task.spec.containers[0].profile.configs.iter();
+        let configs = task.spec.containers[0].options.configs.iter();
         let configs: Vec<String> = configs.map(|file| format!("{} {}", file.name, file.version)).collect();
         let earlier = all.iter().filter(|other| other.slot == task.slot).count() - 1;
         let earlier = if earlier > 0 { format!(", task number {}", earlier + 1) } else { String::new() };

@@ -63,18 +63,18 @@ proptest! {
         for (number, memory) in nodes.iter().enumerate() {
             world.join(&format!("n{number}"), Role::Worker, capacity(*memory)).expect("a token that is valid");
         }
-        for (number, asked) in services.iter().enumerate() {
-            let spec = described(&format!("s{number}"), asked);
+        for (number, requested) in services.iter().enumerate() {
+            let spec = described(&format!("s{number}"), requested);
             world.ask(&Request::CreateService { spec, networks: vec![] }).expect("nothing is wrong with it");
             world.settle();
         }
         world.run_coarsely(Duration::from_secs(120));
         for (number, act) in acts.iter().enumerate() {
-            let Some(ask) = request(&world, act, number) else { continue };
-            let Ok((planned, _)) = simulate(&world.state, &ask, world.now) else { continue };
-            let (again, _) = simulate(&world.state, &ask, world.now).expect("it was possible just now");
+            let Some(query) = request(&world, act, number) else { continue };
+            let Ok((planned, _)) = simulate(&world.state, &query, world.now) else { continue };
+            let (again, _) = simulate(&world.state, &query, world.now).expect("it was possible just now");
             prop_assert_eq!(planned.moved(&again), None);
-            world.ask(&ask).expect("it was rehearsed");
+            world.ask(&query).expect("it was rehearsed");
             world.settle();
             world.run_coarsely(planned.took + Duration::from_secs(60));
             prop_assert_eq!(told(&planned), found(&world, &planned), "{:?} came to something else", act);
@@ -95,8 +95,8 @@ proptest! {
         for (number, memory) in nodes.iter().enumerate() {
             join(&mut world, format!("n{number}"), *memory);
         }
-        for (number, asked) in services.iter().enumerate() {
-            let spec = described(&format!("s{number}"), &Asked { packed, ..asked.clone() });
+        for (number, requested) in services.iter().enumerate() {
+            let spec = described(&format!("s{number}"), &Asked { packed, ..requested.clone() });
             world.ask(&Request::CreateService { spec, networks: vec![] }).expect("nothing is wrong with it");
             world.settle();
         }
@@ -142,8 +142,8 @@ fn a_task_moves_although_its_node_looks_fuller_than_it_will_be_while_it_leaves()
             if name == "large" {
                 join(&mut world, "big", 9);
             }
-            let asked = Asked { replicas: 1, memory, start_first, parallelism: 1, packed: true };
-            let request = Request::CreateService { spec: described(name, &asked), networks: vec![] };
+            let requested = Asked { replicas: 1, memory, start_first, parallelism: 1, packed: true };
+            let request = Request::CreateService { spec: described(name, &requested), networks: vec![] };
             world.ask(&request).expect("nothing is wrong with it");
             world.settle();
             world.run_coarsely(Duration::from_secs(60));
@@ -155,8 +155,8 @@ fn a_task_moves_although_its_node_looks_fuller_than_it_will_be_while_it_leaves()
             node.map(|node| node.hostname.clone())
         };
         assert_eq!(home(&world).as_deref(), Some("small"));
-        let ask = Request::Rebalance { services: vec!["moves".into()] };
-        world.ask(&ask).expect("it can be rebalanced");
+        let query = Request::Rebalance { services: vec!["moves".into()] };
+        world.ask(&query).expect("it can be rebalanced");
         world.settle();
         world.run_coarsely(Duration::from_secs(60));
         assert_eq!(home(&world).as_deref(), Some("big"), "start first: {start_first}");
@@ -164,14 +164,15 @@ fn a_task_moves_although_its_node_looks_fuller_than_it_will_be_while_it_leaves()
     }
 }
 
-fn described(name: &str, asked: &Asked) -> ServiceSpec {
-    let mut spec = spec(name, asked.replicas, "v0");
+fn described(name: &str, requested: &Asked) -> ServiceSpec {
+    let mut spec = spec(name, requested.replicas, "v0");
     let task = Arc::make_mut(&mut spec.task);
-    task.resources.reservations.memory_bytes = asked.memory * GIB;
-    task.placement.filling = Some(if asked.packed { Filling::BinPack } else { Filling::Spread });
-    spec.update.parallelism = asked.parallelism;
+    task.resources.reservations.memory_bytes = requested.memory * GIB;
+    task.placement.strategy =
+        Some(if requested.packed { PlacementStrategy::BinPack } else { PlacementStrategy::Spread });
+    spec.update.parallelism = requested.parallelism;
     spec.update.monitor = Duration::from_secs(1);
-    if asked.start_first {
+    if requested.start_first {
         spec.update.order = UpdateOrder::StartFirst;
     }
     spec.rollback = spec.update.clone();
@@ -182,8 +183,8 @@ fn request(world: &World, act: &Act, number: usize) -> Option<Request> {
     let services: Vec<_> = world.state.services().collect();
     let named = |at: usize| services.get(at % services.len().max(1)).map(|service| service.spec.name.clone());
     Some(match act {
-        Act::Create(asked) => {
-            Request::CreateService { spec: described(&format!("new{number}"), asked), networks: vec![] }
+        Act::Create(requested) => {
+            Request::CreateService { spec: described(&format!("new{number}"), requested), networks: vec![] }
         }
         Act::Update(at) => {
             let service = named(*at)?;

@@ -219,9 +219,9 @@ fn check(world: &World) {
             let routable = endpoints::routable(state, service, node.id);
             let places: BTreeSet<_> =
                 routable.iter().filter_map(|task| Some((task.node?, task.addresses.first()?.1))).collect();
-            let told: BTreeSet<_> =
+            let output: BTreeSet<_> =
                 port.backends.iter().map(|backend| (backend.node, backend.address)).collect();
-            assert_eq!(told, places, "the backends of {}", service.spec.name);
+            assert_eq!(output, places, "the backends of {}", service.spec.name);
             assert_eq!(port.client_affinity, service.spec.endpoint.client_affinity);
         }
     }

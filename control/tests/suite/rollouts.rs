@@ -3,7 +3,7 @@
 use crate::world::{World, capacity, spec};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use rswarm_control::admission::{Answer, Request, find_release, set_warnings};
+use rswarm_control::admission::{Request, RequestResult, find_release, set_warnings};
 use rswarm_control::model::*;
 use rswarm_control::rollout::{self, Awaited, Commit, Stage};
 use rswarm_control::worker::Observation;
@@ -257,7 +257,7 @@ fn a_rotated_secret_outlasts_deployments_until_its_file_changes() {
     let mut shop = Shop::new();
     let mut payload = |text: &str| match shop.world.ask(&Request::AddPayload(Opaque(text.as_bytes().into())))
     {
-        Ok(Answer::Payload(id)) => id,
+        Ok(RequestResult::Payload(id)) => id,
         other => panic!("{other:?}"),
     };
     let [leaked, rotated, edited] = ["leaked", "rotated", "edited"].map(&mut payload);
@@ -485,8 +485,8 @@ fn a_failed_migration_leaves_the_old_ports_open() {
     let mut moved = with("broken", 82);
     moved.services.push(declared(spec("front", 1, "app")));
     moved.services[2].spec.endpoint.ports = vec![port(81)];
-    let refused = shop.world.ask(&Request::ApplySet(moved)).expect_err("web keeps its port for now");
-    assert!(refused.to_string().contains("two steps"), "{refused}");
+    let rejected = shop.world.ask(&Request::ApplySet(moved)).expect_err("web keeps its port for now");
+    assert!(rejected.to_string().contains("two steps"), "{rejected}");
 }
 
 #[derive(Clone, Debug)]

@@ -48,7 +48,7 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
             let role = if words.contains(&"manager") { Role::Manager } else { Role::Worker };
             let memory = option(words, "memory").map_or(8, |text| text.parse().expect("GiB"));
             let level = option(words, "level").map_or(level::LATEST, |text| text.parse().expect("a level"));
-            world.join_at(level, name, role, capacity(memory)).map_err(|refused| refused.to_string())?;
+            world.join_at(level, name, role, capacity(memory)).map_err(|rejected| rejected.to_string())?;
             let labels_add = labels(words);
             let node = name.into();
             ask(world, Request::UpdateNode(NodeUpdate { node, labels_add, ..NodeUpdate::default() }))?;
@@ -146,13 +146,13 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
             world.settle();
         }
         "healthy" | "unhealthy" | "ailing" | "ready" | "unready" => {
-            let said = words[2..].join(" ");
+            let output = words[2..].join(" ");
             let seen = match words[0] {
                 "healthy" => Observation::Healthy,
-                "unhealthy" => Observation::Unhealthy(said),
-                "ailing" => Observation::StartupProbeFailed(said),
+                "unhealthy" => Observation::Unhealthy(output),
+                "ailing" => Observation::StartupProbeFailed(output),
                 "ready" => Observation::Ready,
-                _ => Observation::Unready(said),
+                _ => Observation::Unready(output),
             };
             world.find(youngest(world, name)?, &seen);
             world.settle();
@@ -165,16 +165,16 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
         "tasks" => tasks(world, out),
         "drains" => {
             for left in rswarm_control::drain::remaining(&world.state, world.node_named(name)) {
-                say!(out, "  {}: {}", left.name, left.words);
+                say!(out, "  {}: {}", left.name, left.message);
             }
         }
         "spare" => spare(world, out),
         "problems" => crate::why::problems(world, out),
         "brake" => {
-            if let Some(brake) =
+            if let Some(rescheduling_pause) =
                 rswarm_control::liveness::rescheduling_pause_from_state(&world.state, world.now)
             {
-                say!(out, "  {} of {} nodes are silent", brake.silent, brake.nodes);
+                say!(out, "  {} of {} nodes are silent", rescheduling_pause.silent, rescheduling_pause.nodes);
             }
         }
         "running" => running(world, out),
@@ -202,7 +202,7 @@ fn spare(world: &World, out: &mut String) {
 }
 
 pub fn ask(world: &mut World, request: Request) -> Result<(), String> {
-    world.ask(&request).map_err(|refused| refused.to_string())?;
+    world.ask(&request).map_err(|rejected| rejected.to_string())?;
     world.settle();
     Ok(())
 }
@@ -267,7 +267,7 @@ pub fn described(words: &[&str], mut spec: ServiceSpec) -> ServiceSpec {
                 let is_read_again = key == "config-hup";
                 let on_change =
                     if is_read_again { OnChange::Signal("HUP".into()) } else { OnChange::Restart };
-                task.containers[0].profile.configs.push(contents::file(value, on_change));
+                task.containers[0].options.configs.push(contents::file(value, on_change));
             }
             "loss" => {
                 task.on_node_loss = Some(match value {
@@ -400,9 +400,9 @@ fn tasks(world: &World, out: &mut String) {
         if task.is_live() && task.desired != Desired::Running {
             write!(out, ", wanted {}", task.desired).expect("a string takes everything");
         }
-        let words = task.status_text();
-        if words != task.observed.to_string() {
-            write!(out, ": {words}").expect("a string takes everything");
+        let message = task.status_text();
+        if message != task.observed.to_string() {
+            write!(out, ": {message}").expect("a string takes everything");
         }
         out.push('\n');
     }
@@ -463,10 +463,10 @@ fn nodes(world: &World, out: &mut String) {
     let mut nodes: Vec<_> = world.state.nodes().collect();
     nodes.sort_by_key(|node| &node.hostname);
     for node in nodes {
-        let seat = node.raft.map_or(String::new(), |raft| format!(" seat {raft}"));
+        let member_id = node.raft.map_or(String::new(), |raft| format!(" seat {raft}"));
         let colon = if node.message.is_empty() { "" } else { ": " };
         let (name, role, message) = (&node.hostname, node.role, &node.message);
-        say!(out, "  {name} {role}{seat} {:?} {:?}{colon}{message}", node.availability, node.status);
+        say!(out, "  {name} {role}{member_id} {:?} {:?}{colon}{message}", node.availability, node.status);
     }
 }
 
@@ -477,14 +477,14 @@ fn progress(world: &World, name: &str, out: &mut String) {
     if progress.job {
         let (completed, wanted) = (progress.completed, convergence::wanted(&world.state, service));
         say!(out, "  {verdict:?}: {running}/{wanted} ({completed}/{replicas} completed)");
-        if let Some(trouble) = progress.trouble {
-            say!(out, "  {}: {}", trouble.name, trouble.words);
+        if let Some(problem) = progress.problem {
+            say!(out, "  {}: {}", problem.name, problem.message);
         }
         return;
     }
     say!(out, "  {verdict:?}: {running}/{replicas} running, {current} current, {leaving} leaving");
-    if let Some(trouble) = progress.trouble {
-        say!(out, "  {}: {}", trouble.name, trouble.words);
+    if let Some(problem) = progress.problem {
+        say!(out, "  {}: {}", problem.name, problem.message);
     }
     if let Some(status) = &service.update_status {
         let message = status.message.split(" (").next().unwrap_or_default();

@@ -5,7 +5,7 @@ use crate::world::{World, capacity, spec};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use rswarm_control::PayloadId;
-use rswarm_control::admission::{Answer, Rejection, Request, admit, find_release};
+use rswarm_control::admission::{Rejection, Request, RequestResult, admit, find_release};
 use rswarm_control::model::*;
 use std::sync::Arc;
 
@@ -63,7 +63,7 @@ fn set(form: &Form, texts: [PayloadId; 2]) -> DeclaredSet {
         let container = &mut Arc::make_mut(&mut spec.task).containers[0];
         if form.has_config {
             let (name, mode) = ("shop_conf".into(), ContentFile::MODE);
-            container.profile.configs.push(ContentFile { name, mode, ..ContentFile::default() });
+            container.options.configs.push(ContentFile { name, mode, ..ContentFile::default() });
         }
         let back =
             Joined { network: "shop_back".into(), aliases: [format!("alias{number}")].into(), address: None };
@@ -96,7 +96,7 @@ proptest! {
                 Event::Apply(form) => {
                     let texts = ["one", "two"].map(|text| {
                         match world.ask(&Request::AddPayload(Opaque(text.as_bytes().into()))) {
-                            Ok(Answer::Payload(id)) => id,
+                            Ok(RequestResult::Payload(id)) => id,
                             other => panic!("{other:?}"),
                         }
                     });
@@ -126,7 +126,7 @@ proptest! {
             let again = admit(&world.state, &request, world.now);
             // The release may have been the oldest, which the new one replaces.
             if !matches!(again, Err(Rejection::NotFound(_))) {
-                prop_assert_eq!(again, Ok((Vec::new(), Answer::Done)));
+                prop_assert_eq!(again, Ok((Vec::new(), RequestResult::Done)));
             }
         }
     }

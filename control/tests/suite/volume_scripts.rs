@@ -39,7 +39,7 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
         "rejoin" => {
             let removed = world.machines.keys().copied().find(|id| world.state.node(*id).is_none());
             let machine = world.unplug(removed.expect("a removed node")).expect("a machine");
-            let id = world.join(name, Role::Worker, capacity(8)).map_err(|refused| refused.to_string())?;
+            let id = world.join(name, Role::Worker, capacity(8)).map_err(|rejected| rejected.to_string())?;
             world.machine(id).disk = machine.disk;
             world.machine(id).disk.restart();
             world.settle();
@@ -99,9 +99,9 @@ pub fn stack(words: &[&str]) -> DeclaredSet {
 }
 
 fn names(world: &World, out: &mut String) {
-    let mut told: Vec<_> = world.state.volumes().collect();
-    told.sort_by_key(|(node, _)| &world.state.node(*node).expect("a member").hostname);
-    for (node, names) in told {
+    let mut output: Vec<_> = world.state.volumes().collect();
+    output.sort_by_key(|(node, _)| &world.state.node(*node).expect("a member").hostname);
+    for (node, names) in output {
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         say!(out, "  {}: {}", world.state.node(node).expect("a member").hostname, names.join(", "));
     }

@@ -8,30 +8,30 @@ use rswarm_control::problems::{self, Problems};
 use std::fmt::Write;
 
 pub fn why(world: &World, name: &str, out: &mut String) -> Result<(), String> {
-    let about = find_any(&world.state, name, "").map_err(|refused| refused.to_string())?;
-    let told = explain(&world.state, &world.heartbeats, world.now, about).ok_or("it has just gone")?;
-    tell(&told, world.now, out).map_err(|error| error.to_string())
+    let about = find_any(&world.state, name, "").map_err(|rejected| rejected.to_string())?;
+    let output = explain(&world.state, &world.heartbeats, world.now, about).ok_or("it has just gone")?;
+    tell(&output, world.now, out).map_err(|error| error.to_string())
 }
 
-fn tell(told: &Explanation, now: Timestamp, out: &mut String) -> std::fmt::Result {
+fn tell(output: &Explanation, now: Timestamp, out: &mut String) -> std::fmt::Result {
     let ago = |at: Timestamp| format!("{:.1} s ago", now.since(at).as_secs_f32());
-    writeln!(out, "  {} {}", told.name, told.summary)?;
-    for (name, text) in &told.facts {
+    writeln!(out, "  {} {}", output.name, output.summary)?;
+    for (name, text) in &output.facts {
         writeln!(out, "  {name}: {text}")?;
     }
-    for wait in &told.waits {
+    for wait in &output.waits {
         let since = wait.since.map_or(String::new(), |since| format!(", since {}", ago(since)));
         let next =
             wait.next.map_or(String::new(), |next| format!(", for {:.1} s", next.since(now).as_secs_f32()));
         writeln!(out, "  - {} waits for {}{since}{next}", wait.who, wait.what)?;
     }
-    for (reason, nodes) in &told.refusals {
+    for (reason, nodes) in &output.refusals {
         writeln!(out, "  refused by {nodes}: {reason}")?;
     }
-    if !told.nearest.is_empty() {
-        writeln!(out, "  nearest: {}", told.nearest)?;
+    if !output.nearest.is_empty() {
+        writeln!(out, "  nearest: {}", output.nearest)?;
     }
-    if let Some(choice) = &told.choice {
+    if let Some(choice) = &output.choice {
         let other = choice.other.as_deref().unwrap_or("nobody");
         writeln!(out, "  number {} of {}, beside {other}{}", choice.rank, choice.of, choice.refused)?;
         for criterion in &choice.criteria {
@@ -39,7 +39,7 @@ fn tell(told: &Explanation, now: Timestamp, out: &mut String) -> std::fmt::Resul
             writeln!(out, "    {}: {} and {}{decides}", criterion.what, criterion.here, criterion.there)?;
         }
     }
-    for past in &told.past {
+    for past in &output.past {
         let why = if past.why.is_empty() { String::new() } else { format!(" ({})", past.why) };
         writeln!(out, "  {}: {} by {}{why}", ago(past.at), past.what, past.by)?;
     }
@@ -64,10 +64,10 @@ pub fn problems(world: &World, out: &mut String) {
     let found = Problems::of(problems::problems(&world.state, world.now));
     out.push_str(if found.listed.is_empty() { "  nothing\n" } else { "" });
     for problem in &found.listed {
-        let (severity, kind, words) = (problem.severity.word(), problem.kind, &problem.words);
+        let (severity, kind, message) = (problem.severity.word(), problem.kind, &problem.message);
         let subject = [problem.subject.what(), problem.subject.name()].join(" ");
         let since = problem.since.map_or("".into(), |at| format!(" for {} s", world.now.since(at).as_secs()));
-        say!(out, "  {severity} {kind}{since}: {}: {words} [{}]", subject.trim_end(), problem.command);
+        say!(out, "  {severity} {kind}{since}: {}: {message} [{}]", subject.trim_end(), problem.command);
     }
     say!(out, "  {} tasks run", problems::running(&world.state));
 }

@@ -3,7 +3,7 @@
 
 use crate::disk::Disk;
 use crate::world_volumes::{Contents, Mounted};
-use rswarm_control::admission::{self, Answer, Init, Join, Rejection, Request, Session};
+use rswarm_control::admission::{self, Init, Join, Rejection, Request, RequestResult, Session};
 use rswarm_control::model::*;
 use rswarm_control::volume_copies::Access;
 use rswarm_control::worker::{Action, Observation, Worker};
@@ -61,7 +61,7 @@ impl Follower {
 
     fn look(&mut self, now: &State, nodes: impl Iterator<Item = NodeId>) {
         use endpoints::{Part, between, is_published, of, parts, whole};
-        let news = between(&self.seen, now);
+        let update = between(&self.seen, now);
         for node in nodes {
             let joined = assignment::of(now, node).networks;
             let needed = parts(joined.into_keys(), is_published(now));
@@ -73,11 +73,11 @@ impl Follower {
                 }
             }
             for part in &needed {
-                let piece = match known.contains(part) {
-                    true => news.get(part).cloned(),
+                let chunk = match known.contains(part) {
+                    true => update.get(part).cloned(),
                     false => Some(whole(now, *part)),
                 };
-                piece.into_iter().for_each(|piece| directory.follow(piece).expect("it follows"));
+                chunk.into_iter().for_each(|chunk| directory.follow(chunk).expect("it follows"));
             }
             assert_eq!(directory.table(node), of(now, node), "what {node} was told, and the whole");
             *known = needed;
@@ -129,11 +129,11 @@ impl World {
             availability: Availability::Drain,
             description: Description { level, ..Description::default() },
         };
-        let (changes, answer) =
+        let (changes, response) =
             admission::init(&world.state, &init, now).expect("an empty state can be initialised");
         world.commit(changes).expect("nothing else is going on");
-        let Answer::Node(founder) = answer else { panic!("init answers with the founder") };
-        world.boot(founder, FOUNDER, "10.9.0.1:2377", init.description.clone());
+        let RequestResult::Node(bootstrap_node) = response else { panic!("init answers with the founder") };
+        world.boot(bootstrap_node, FOUNDER, "10.9.0.1:2377", init.description.clone());
         world
     }
 
@@ -162,12 +162,12 @@ impl World {
         }
     }
 
-    pub fn ask(&mut self, request: &Request) -> Result<Answer, Rejection> {
-        let (changes, answer) = admission::admit(&self.state, request, self.now)?;
+    pub fn ask(&mut self, request: &Request) -> Result<RequestResult, Rejection> {
+        let (changes, response) = admission::admit(&self.state, request, self.now)?;
         if !changes.is_empty() {
             self.commit(changes).expect("what was just admitted can be applied");
         }
-        Ok(answer)
+        Ok(response)
     }
 
     pub fn join(&mut self, hostname: &str, role: Role, capacity: Resources) -> Result<NodeId, Rejection> {
@@ -199,7 +199,9 @@ impl World {
             availability,
             description: description.clone(),
         };
-        let Answer::Node(id) = self.ask(&Request::Join(join))? else { panic!("join answers with a node") };
+        let RequestResult::Node(id) = self.ask(&Request::Join(join))? else {
+            panic!("join answers with a node")
+        };
         // A restored cluster has forgotten the machine that had this id.
         if let Some(mut forgotten) = self.unplug(id) {
             (forgotten.heartbeats, forgotten.powered) = (false, false);
@@ -253,14 +255,14 @@ impl World {
 
     /// Continues with an earlier state, as after `rswarm restore`.
     pub fn restore(&mut self, backup: &State) {
-        let incarnation = self.state.cluster().expect("a cluster").incarnation + 1;
+        let epoch = self.state.cluster().expect("a cluster").epoch + 1;
         let mut snapshot = backup.snapshot();
         snapshot.next_number +=
             rswarm_control::admission::restore_number_offset(backup, self.now) + self.index;
         self.state = State::restore(snapshot);
         self.followers = [1, 7, 60].map(Follower::new);
         let (node, addr) = (self.node_named(FOUNDER), "10.9.0.1:2377".into());
-        self.commit(vec![Change::StartAnew { incarnation, node, addr }]).expect("a later incarnation");
+        self.commit(vec![Change::StartAnew { epoch, node, addr }]).expect("a later incarnation");
         self.new_leader();
         let connected = self.machines.iter().filter(|(_, machine)| machine.heartbeats);
         for id in connected.map(|(id, _)| *id).collect::<Vec<_>>() {
@@ -480,14 +482,14 @@ impl World {
     }
 
     fn report(&mut self) {
-        let told = self.machines.iter().filter(|(_, machine)| machine.heartbeats);
+        let output = self.machines.iter().filter(|(_, machine)| machine.heartbeats);
         let mut changes: Vec<Change> =
-            told.flat_map(|(id, machine)| machine.volume_reports(&self.state, *id)).collect();
+            output.flat_map(|(id, machine)| machine.volume_reports(&self.state, *id)).collect();
         for machine in self.machines.values_mut().filter(|machine| machine.heartbeats) {
             changes.extend(machine.reports.drain(..).map(Change::Report));
         }
         let known = |change: &Change| match change {
-            Change::Report(report) => self.state.task(report.task).is_some_and(|task| report.is_news(task)),
+            Change::Report(report) => self.state.task(report.task).is_some_and(|task| report.is_change(task)),
             _ => true,
         };
         changes.retain(known);
@@ -562,7 +564,7 @@ impl World {
                     (task, Observation::Ended { exit_code: Some(143), error: String::new() })
                 }
                 Action::Remove(task) => (task, Observation::Gone),
-                Action::Retune { .. } => continue,
+                Action::UpdateInPlace { .. } => continue,
             };
             self.see(id, task, seen);
         }
@@ -581,7 +583,7 @@ impl World {
                 machine.waiting.remove(task);
                 return true;
             }
-            Action::Report(_) | Action::Retune { .. } => return true,
+            Action::Report(_) | Action::UpdateInPlace { .. } => return true,
         };
         match (machine.open_volumes(task), &effect.action) {
             (Access::Granted(_), _) => return true,

@@ -116,7 +116,7 @@ impl World {
         problems::problems(&self.state, self.now).iter().any(|problem| {
             problem.kind == problems::Kind::Volume
                 && problem.severity != problems::Severity::Warning
-                && problem.words.contains(&format!("volume {volume} "))
+                && problem.message.contains(&format!("volume {volume} "))
         })
     }
 

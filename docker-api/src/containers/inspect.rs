@@ -1,6 +1,6 @@
 //! The details of a container.
 
-use super::list::health_word;
+use super::list::health_name;
 use super::ports::Ports;
 use super::view::{Command, ContainerView as _, View};
 use super::{Container, Containers};
@@ -65,10 +65,10 @@ impl View<'_> {
         let hostname = spec.and_then(|spec| spec.hostname.as_deref()).unwrap_or(default);
         let mut config = json!({
             "Hostname": hostname,
-            "Domainname": spec.map_or("", |spec| spec.profile.domainname.as_str()),
+            "Domainname": spec.map_or("", |spec| spec.options.domainname.as_str()),
             "User": spec.and_then(|spec| spec.user.as_deref()).or(of_image("User")).unwrap_or_default(),
             "Tty": spec.is_some_and(|spec| spec.tty),
-            "OpenStdin": spec.is_some_and(|spec| spec.profile.stdin),
+            "OpenStdin": spec.is_some_and(|spec| spec.options.stdin),
             "AttachStdin": false,
             "AttachStdout": false,
             "AttachStderr": false,
@@ -101,7 +101,7 @@ fn state(container: &Container) -> Json {
     let state = &container.state;
     let time = |at_ns: u64| if at_ns == 0 { NEVER.to_owned() } else { rfc3339(at_ns) };
     let mut rendered = json!({
-        "Status": container.status_word(),
+        "Status": container.status_name(),
         "Running": container.runs(),
         "Paused": state.state() == State::Paused,
         "Restarting": false,
@@ -122,7 +122,7 @@ fn state(container: &Container) -> Json {
         };
         let log: Vec<Json> = results.iter().map(result).collect();
         rendered["Health"] =
-            json!({ "Status": health_word(state.health()), "FailingStreak": failing_streak, "Log": log });
+            json!({ "Status": health_name(state.health()), "FailingStreak": failing_streak, "Log": log });
     }
     rendered
 }
@@ -139,20 +139,20 @@ fn host_config(container: &Container) -> Json {
         "NanoCpus": limits.nano_cpus,
     });
     if let Some(spec) = container.spec() {
-        let log = &spec.profile.log;
+        let log = &spec.options.log;
         let driver = log.name.as_deref().unwrap_or("local");
         rendered["LogConfig"] = json!({ "Type": driver, "Config": log.options });
         rendered["ReadonlyRootfs"] = json!(spec.read_only);
-        rendered["Privileged"] = json!(spec.profile.privileged);
-        for (key, is_shared) in [("PidMode", spec.profile.host_pid), ("IpcMode", spec.profile.host_ipc)] {
+        rendered["Privileged"] = json!(spec.options.privileged);
+        for (key, is_shared) in [("PidMode", spec.options.host_pid), ("IpcMode", spec.options.host_ipc)] {
             if is_shared {
                 rendered[key] = json!("host");
             }
         }
         rendered["Init"] = json!(spec.init);
-        rendered["CapAdd"] = json!(spec.profile.cap_add);
-        rendered["CapDrop"] = json!(spec.profile.cap_drop);
-        rendered["OomScoreAdj"] = json!(spec.profile.oom_score_adj);
+        rendered["CapAdd"] = json!(spec.options.cap_add);
+        rendered["CapDrop"] = json!(spec.options.cap_drop);
+        rendered["OomScoreAdj"] = json!(spec.options.oom_score_adj);
     }
     rendered
 }

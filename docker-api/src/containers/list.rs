@@ -77,8 +77,8 @@ fn passes(container: &Container, containers: &Containers, filters: &Filters) -> 
     let networks = container.networks(containers);
     let mounts = container.spec().map_or(&[][..], |spec| spec.mounts.as_slice());
     filters.passes("id", |id| container.id.starts_with(id) || state.task.starts_with(id))
-        && filters.passes("status", |status| status == container.status_word())
-        && filters.passes("health", |health| health == health_word(state.health()))
+        && filters.passes("status", |status| status == container.status_name())
+        && filters.passes("health", |health| health == health_name(state.health()))
         && filters.passes("exited", |wanted| !container.runs() && wanted == code)
         && filters
             .passes("network", |name| networks.iter().any(|(id, matching, _)| id == name || matching == name))
@@ -108,7 +108,7 @@ fn is_image(image: &str, name: &str) -> bool {
 }
 
 /// Docker's name for a health status.
-pub(super) fn health_word(health: Health) -> &'static str {
+pub(super) fn health_name(health: Health) -> &'static str {
     match health {
         Health::Unspecified | Health::Unchecked => "none",
         Health::Starting => "starting",

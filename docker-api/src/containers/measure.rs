@@ -5,7 +5,7 @@ use crate::moment::now_ms;
 use crate::{Api, Call, Client, Failure, Reply, machine, pb};
 use bytes::Bytes;
 use rswarm_formats::short::rfc3339;
-use rswarm_proto::v1::task_ask::What;
+use rswarm_proto::v1::task_action_request::What;
 use serde_json::{Value as Json, json};
 use std::io;
 use std::time::Duration;
@@ -50,8 +50,9 @@ pub(crate) async fn stats(api: &Api, call: &Call, name: &str) -> Result<Reply, F
 
 impl StatsSource {
     async fn measure(&mut self) -> Result<Sample, Failure> {
-        let ask = pb::TaskAsk { task: self.task.clone(), what: What::Stats.into(), ..Default::default() };
-        let usage = self.client.containers.ask(ask).await?.into_inner().usage.unwrap_or_default();
+        let request =
+            pb::TaskActionRequest { task: self.task.clone(), what: What::Stats.into(), ..Default::default() };
+        let usage = self.client.containers.ask(request).await?.into_inner().usage.unwrap_or_default();
         Ok(Sample { at_ms: now_ms(), usage })
     }
 
@@ -82,8 +83,8 @@ impl StatsSource {
             "preread": time(before),
             "num_procs": 0,
             "pids_stats": { "current": usage.pids },
-            "cpu_stats": processors(&usage),
-            "precpu_stats": processors(&before.usage),
+            "cpu_stats": cpus(&usage),
+            "precpu_stats": cpus(&before.usage),
             "memory_stats": {
                 "usage": usage.memory_bytes,
                 "limit": usage.memory_limit_bytes,
@@ -112,8 +113,8 @@ impl StatsSource {
 }
 
 /// CPU usage. Clients divide it by the total CPU time of the host.
-fn processors(usage: &pb::TaskUsage) -> Json {
-    let count = machine::processors();
+fn cpus(usage: &pb::TaskUsage) -> Json {
+    let count = machine::cpus();
     json!({
         "cpu_usage": { "total_usage": usage.cpu_ns, "usage_in_kernelmode": 0, "usage_in_usermode": 0 },
         "system_cpu_usage": usage.at_ns.saturating_mul(count),

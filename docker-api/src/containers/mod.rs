@@ -27,7 +27,7 @@ use rswarm_control::model::{Network, signal_number};
 pub(crate) use rswarm_formats::docker::container::swarm_labels;
 use rswarm_formats::docker::network::address;
 use rswarm_formats::docker::value::{Struct, Value};
-use rswarm_proto::v1::task_ask::What;
+use rswarm_proto::v1::task_action_request::What;
 use serde_json::{Value as Json, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -125,7 +125,7 @@ impl Containers {
 pub(crate) async fn ask(api: &Api, name: &str, what: What) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
     let task = Containers::fetch(&mut client).await?.find(name)?.state.task.clone();
-    client.containers.ask(pb::TaskAsk { task, what: what.into(), ..Default::default() }).await?;
+    client.containers.ask(pb::TaskActionRequest { task, what: what.into(), ..Default::default() }).await?;
     Ok(Reply::empty(StatusCode::NO_CONTENT))
 }
 
@@ -141,8 +141,8 @@ pub(crate) async fn kill(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
         return Err(Failure::new(StatusCode::CONFLICT, message));
     }
     let task = container.state.task.clone();
-    let ask = pb::TaskAsk { task, what: What::Kill.into(), signal, ..Default::default() };
-    client.containers.ask(ask).await?;
+    let request = pb::TaskActionRequest { task, what: What::Kill.into(), signal, ..Default::default() };
+    client.containers.ask(request).await?;
     Ok(Reply::empty(StatusCode::NO_CONTENT))
 }
 
@@ -200,7 +200,7 @@ pub(crate) async fn stop(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
 /// Rejects the removal of a container. Terraform removes those of a deleted service, and expects 404.
 pub(crate) async fn remove(api: &Api, name: &str) -> Result<Reply, Failure> {
     Containers::fetch(&mut api.client().await?).await?.find(name)?;
-    refuse()
+    reject()
 }
 
 /// Removes nothing: exited containers are retained as long as their tasks are in the task history.
@@ -209,7 +209,7 @@ pub(crate) fn prune() -> Reply {
 }
 
 /// Rejects requests for standalone containers.
-pub(crate) fn refuse() -> Result<Reply, Failure> {
+pub(crate) fn reject() -> Result<Reply, Failure> {
     Err(Failure::unsupported(
         "containers on rswarm belong to services: run one with `rswarm run`, or a compose file with `rswarm up`",
     ))

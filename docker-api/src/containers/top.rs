@@ -5,7 +5,7 @@ use crate::moment::now_ms;
 use crate::{Api, Call, Failure, Reply, machine, pb};
 use http::StatusCode;
 use rswarm_formats::short::rfc3339;
-use rswarm_proto::v1::task_ask::What;
+use rswarm_proto::v1::task_action_request::What;
 use serde_json::json;
 
 /// The columns of `ps -f` and of `ps u`.
@@ -21,8 +21,11 @@ pub(crate) async fn top(api: &Api, call: &Call, name: &str) -> Result<Reply, Fai
     if !container.runs() {
         return Err(Failure::new(StatusCode::CONFLICT, format!("container {} is not running", container.id)));
     }
-    let request =
-        pb::TaskAsk { task: container.state.task.clone(), what: What::Top.into(), ..Default::default() };
+    let request = pb::TaskActionRequest {
+        task: container.state.task.clone(),
+        what: What::Top.into(),
+        ..Default::default()
+    };
     let processes = client.containers.ask(request).await?.into_inner().processes;
     let row = |process: &pb::TaskProcess| {
         let status = machine::process_status(process.pid);

@@ -1,6 +1,6 @@
 //! Containers in Docker's JSON.
 
-use super::list::health_word;
+use super::list::health_name;
 use super::ports::Ports;
 use super::{Container, Containers, Image};
 use crate::moment::now_ms;
@@ -38,7 +38,7 @@ impl View<'_> {
             "Created": container.created_ms() / 1000,
             "Ports": Ports::of(container, image).listed(),
             "Labels": container.labels(&self.containers.node),
-            "State": container.status_word(),
+            "State": container.status_name(),
             "Status": container.status_text(now_ms()),
             "HostConfig": { "NetworkMode": container.network_mode() },
             "NetworkSettings": { "Networks": self.networks(container) },
@@ -161,7 +161,7 @@ pub(super) trait ContainerView {
     fn network_mode(&self) -> &'static str;
 
     /// Docker's name for the container's state.
-    fn status_word(&self) -> &'static str;
+    fn status_name(&self) -> &'static str;
 
     /// The container's state as `docker ps` prints it.
     fn status_text(&self, now_ms: u64) -> String;
@@ -182,10 +182,10 @@ impl ContainerView for Container {
     }
 
     fn network_mode(&self) -> &'static str {
-        if self.spec().is_some_and(|spec| spec.profile.host_network) { "host" } else { "default" }
+        if self.spec().is_some_and(|spec| spec.options.host_network) { "host" } else { "default" }
     }
 
-    fn status_word(&self) -> &'static str {
+    fn status_name(&self) -> &'static str {
         match self.state.state() {
             State::Unspecified | State::Created => "created",
             State::Running => "running",
@@ -199,7 +199,7 @@ impl ContainerView for Container {
         let health = match self.state.health() {
             Health::Unspecified | Health::Unchecked => String::new(),
             Health::Starting => " (health: starting)".into(),
-            known => format!(" ({})", health_word(known)),
+            known => format!(" ({})", health_name(known)),
         };
         match self.state.state() {
             State::Unspecified | State::Created => "Created".into(),

@@ -51,13 +51,13 @@ pub(crate) async fn list(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let [since, before] = bounds;
     let before = before.into_iter().chain(filters.until_ms()?).min();
     let dangling = filters.boolean("dangling")?;
-    let shown = images
+    let rendered = images
         .iter()
         .filter(|image| since.is_none_or(|since| image.created_ms() > since))
         .filter(|image| before.is_none_or(|before| image.created_ms() < before))
         .filter(|image| dangling.is_none_or(|dangling| dangling == image.references().is_empty()))
         .filter(|image| passes(image, &filters));
-    Ok(Reply::json(&shown.map(|image| for_version(image.listed(), call.version)).collect()))
+    Ok(Reply::json(&rendered.map(|image| for_version(image.listed(), call.version)).collect()))
 }
 
 fn passes(image: &Image, filters: &Filters) -> bool {
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn removed_images_are_listed_after_their_names() {
-        let told = gone(vec!["box:1".into()], vec!["sha256:ab".into()]);
-        assert_eq!(told, json!([{ "Untagged": "box:1" }, { "Deleted": "sha256:ab" }]));
+        let report = gone(vec!["box:1".into()], vec!["sha256:ab".into()]);
+        assert_eq!(report, json!([{ "Untagged": "box:1" }, { "Deleted": "sha256:ab" }]));
     }
 }

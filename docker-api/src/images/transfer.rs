@@ -138,13 +138,13 @@ pub(crate) async fn save(api: &Api, names: Vec<String>) -> Result<Reply, Failure
     tokio::spawn(async move {
         let mut chunk: Result<_, Status> = Ok(first);
         loop {
-            let piece = match chunk {
+            let part = match chunk {
                 Ok(Some(chunk)) => Ok(chunk.data),
                 Ok(None) => return,
                 Err(status) => Err(io::Error::other(status.message().to_owned())),
             };
-            let failed = piece.is_err();
-            if sender.send(piece).await.is_err() || failed {
+            let failed = part.is_err();
+            if sender.send(part).await.is_err() || failed {
                 return;
             }
             chunk = tokio::select! {

@@ -93,12 +93,12 @@ impl<'a> Loader<'a> {
             self.marks.remove_reset(root);
             disabled = self.select(root, options);
         }
-        let is_refused = self.diagnostics.iter().any(|remark| remark.outcome == Outcome::Rejected);
+        let is_refused = self.diagnostics.iter().any(|warning| warning.outcome == Outcome::Rejected);
         match root {
             _ if is_refused => Loading::Rejected(self.diagnostics),
             _ if !self.needs.is_empty() => Loading::Needs(self.needs),
             None => {
-                self.refuse(&start(""), &[], "no Compose file specified".to_owned());
+                self.reject(&start(""), &[], "no Compose file specified".to_owned());
                 Loading::Rejected(self.diagnostics)
             }
             Some(root) => Loading::Done(Box::new(Project {
@@ -144,7 +144,7 @@ impl<'a> Loader<'a> {
         let files = self.files;
         let Some(bytes) = files.contents.get(name) else {
             match files.missing.get(name) {
-                Some(why) => self.refuse(from, &[], format!("cannot read `{name}`: {why}")),
+                Some(why) => self.reject(from, &[], format!("cannot read `{name}`: {why}")),
                 None => {
                     self.needs.insert(name.to_owned());
                 }
@@ -157,7 +157,7 @@ impl<'a> Loader<'a> {
         let mut documents = match read {
             Ok(documents) => documents,
             Err(fault) => {
-                self.refuse(&At { file, line: fault.line, column: 1 }, &[], fault.text);
+                self.reject(&At { file, line: fault.line, column: 1 }, &[], fault.text);
                 return None;
             }
         };
@@ -179,7 +179,7 @@ impl<'a> Loader<'a> {
                 "not a Compose file; expected a top-level key such as `services:`"
             }
         };
-        self.refuse(&tree.at, &[], text.to_owned());
+        self.reject(&tree.at, &[], text.to_owned());
         false
     }
 
@@ -188,7 +188,7 @@ impl<'a> Loader<'a> {
         if matches!(services.value, Value::Text { .. } | Value::List(_)) {
             let text =
                 "`services` must be a mapping; put each service name on its own line, followed by a colon";
-            self.refuse(&services.at, &["services"], text.to_owned());
+            self.reject(&services.at, &["services"], text.to_owned());
             return false;
         }
         let mut are_mappings = true;
@@ -197,7 +197,7 @@ impl<'a> Loader<'a> {
                 let fix = hints::missing_space(text);
                 let fix = fix.unwrap_or_else(|| "put its keys below it, indented by two spaces".to_owned());
                 let text = format!("a service must be a mapping; {fix}");
-                self.refuse(&service.at, &["services", &name.name], text);
+                self.reject(&service.at, &["services", &name.name], text);
                 are_mappings = false;
             }
             for key in ["command", "entrypoint"] {
@@ -205,7 +205,12 @@ impl<'a> Loader<'a> {
                     && command.text().is_some_and(hints::has_odd_space)
                 {
                     let text = "contains a character such as a no-break space, which looks like a space but does not separate arguments";
-                    self.remark(&command.at, &["services", &name.name, key], Outcome::Noted, text.to_owned());
+                    self.warning(
+                        &command.at,
+                        &["services", &name.name, key],
+                        Outcome::Noted,
+                        text.to_owned(),
+                    );
                 }
             }
         }
@@ -228,14 +233,14 @@ impl<'a> Loader<'a> {
                         *quoted |= !write::is_plain(&expanded);
                         *text = expanded;
                     }
-                    Err(text) => self.remark_at(&node.at, FieldPath(path.clone()), Outcome::Rejected, text),
+                    Err(text) => self.warn_at(&node.at, FieldPath(path.clone()), Outcome::Rejected, text),
                 }
                 self.used.values.extend(used.values);
                 for name in used.unset {
                     let text =
                         format!("the variable `{name}` is not set; `${{{name}:-value}}` gives it a default");
                     if self.used.unset.insert(name) {
-                        self.remark_at(&node.at, FieldPath(path.clone()), Outcome::Noted, text);
+                        self.warn_at(&node.at, FieldPath(path.clone()), Outcome::Noted, text);
                     }
                 }
             }
@@ -263,7 +268,7 @@ impl<'a> Loader<'a> {
             Ok(merged) => Some(merged),
             Err(clash) => {
                 let path: Vec<&str> = clash.path.iter().map(String::as_str).collect();
-                self.refuse(&clash.at, &path, clash.text);
+                self.reject(&clash.at, &path, clash.text);
                 None
             }
         }
@@ -274,22 +279,22 @@ impl<'a> Loader<'a> {
         match self.budget.take(Size::of(node)) {
             Ok(()) => Some(node.clone()),
             Err(text) => {
-                self.refuse(from, &[], text);
+                self.reject(from, &[], text);
                 None
             }
         }
     }
 
-    fn refuse(&mut self, at: &At, path: &[&str], text: String) {
-        self.remark(at, path, Outcome::Rejected, text);
+    fn reject(&mut self, at: &At, path: &[&str], text: String) {
+        self.warning(at, path, Outcome::Rejected, text);
     }
 
-    fn remark(&mut self, at: &At, path: &[&str], outcome: Outcome, text: String) {
+    fn warning(&mut self, at: &At, path: &[&str], outcome: Outcome, text: String) {
         let place = FieldPath(path.iter().map(|key| Step::Key((*key).to_owned())).collect());
-        self.remark_at(at, place, outcome, text);
+        self.warn_at(at, place, outcome, text);
     }
 
-    fn remark_at(&mut self, at: &At, place: FieldPath, outcome: Outcome, text: String) {
+    fn warn_at(&mut self, at: &At, place: FieldPath, outcome: Outcome, text: String) {
         // An anchor can repeat the same text in many places, so report it only once.
         if self.reported.insert((at.file.clone(), at.line, text.clone())) {
             self.diagnostics.push(Diagnostic {

@@ -45,8 +45,8 @@ mod tests {
         };
         let begin = r#"{"ID":"0000000000001","Version":{"Index":7},"CreatedAt":"2026-11-20T23:07:07Z","UpdatedAt":"2026-11-20T23:07:07Z","Spec":{"Name":"app_conf","Labels":{}"#;
         let end = r#"},"Versions":[{"Number":3,"Size":10,"CreatedAt":"2026-11-20T23:07:07Z"}]}"#;
-        let shown = content(&config, Some(b"listen 80\n")).to_json();
-        assert_eq!(shown, format!(r#"{begin},"Data":"bGlzdGVuIDgwCg=="{end}"#));
+        let rendered = content(&config, Some(b"listen 80\n")).to_json();
+        assert_eq!(rendered, format!(r#"{begin},"Data":"bGlzdGVuIDgwCg=="{end}"#));
         assert_eq!(content(&config, None).to_json(), format!("{begin}{end}"));
     }
 }

@@ -18,7 +18,7 @@ pub trait Keys {
     const KIND: &'static str;
 
     /// Adds its keys to a structure.
-    fn add_to(&self, shown: Struct) -> Struct;
+    fn add_to(&self, rendered: Struct) -> Struct;
 
     /// The structure with all its keys.
     fn keys(&self) -> Struct {
@@ -38,9 +38,9 @@ macro_rules! keys {
         impl Keys for $name {
             const KIND: &'static str = $kind;
 
-            fn add_to(&self, mut shown: Struct) -> Struct {
-                $(key!(shown, self.$field $json);)+
-                shown
+            fn add_to(&self, mut rendered: Struct) -> Struct {
+                $(key!(rendered, self.$field $json);)+
+                rendered
             }
         }
 
@@ -106,7 +106,7 @@ shown! {
     String => |text| text;
     Timestamp => |at| Value::time_ms(at.0);
     Allow, Constraint, HttpRoute, IpAddr, TaskId, Toleration => |value| value.to_string();
-    EndpointMode, FailureAction, Filling, OnNodeLoss, PortMode => |value| value.name();
+    EndpointMode, FailureAction, PlacementStrategy, OnNodeLoss, PortMode => |value| value.name();
     Protocol, RestartCondition, UpdateOrder, UpdateState => |value| value.name();
     Condition => |condition| condition.word();
 }

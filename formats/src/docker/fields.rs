@@ -28,7 +28,7 @@ const NOTES_MAX: usize = 100;
 /// The diagnostics from parsing one object.
 #[derive(Default)]
 struct Diagnostics {
-    refused: RefCell<Vec<Note>>,
+    rejected: RefCell<Vec<Note>>,
     noted: RefCell<Vec<Note>>,
     keeps_spelling: bool,
 }
@@ -52,9 +52,9 @@ fn run<T>(
     read: impl FnOnce(&mut Fields) -> T,
 ) -> Result<(T, Json, Vec<Note>), Rejection> {
     let (value, canonical) = within(FieldPath::default(), Some(json), &diagnostics, read);
-    match diagnostics.refused.into_inner() {
-        refused if refused.is_empty() => Ok((value, canonical, diagnostics.noted.into_inner())),
-        refused => Err(Rejection(refused)),
+    match diagnostics.rejected.into_inner() {
+        rejected if rejected.is_empty() => Ok((value, canonical, diagnostics.noted.into_inner())),
+        rejected => Err(Rejection(rejected)),
     }
 }
 
@@ -75,11 +75,11 @@ fn within<'a, T>(
     match json {
         None | Some(Json::Null) => {}
         Some(Json::Object(object)) => object.iter().for_each(|(key, value)| fields.add(key, value)),
-        Some(other) => fields.refuse_at(fields.place.clone(), format!("{} is not an object", shown(other))),
+        Some(other) => fields.reject_at(fields.place.clone(), format!("{} is not an object", shown(other))),
     }
     let value = read(&mut fields);
     for (key, _) in fields.values.values().filter(|(_, value)| !is_empty(value)) {
-        fields.refuse(key, "not supported by rswarm");
+        fields.reject(key, "not supported by rswarm");
     }
     (value, if json.is_some_and(Json::is_object) { Json::Object(fields.taken) } else { Json::Null })
 }
@@ -91,7 +91,7 @@ impl<'a> Fields<'a> {
             Some(_) if value.is_null() => {}
             // Docker would take the last one, but the order of keys is not known here.
             Some((other, known)) if !known.is_null() && *known != value => {
-                self.refuse(key, format!("specified twice, also as `{other}`"));
+                self.reject(key, format!("specified twice, also as `{other}`"));
             }
             _ => drop(self.values.insert(lower, (key, value))),
         }
@@ -110,18 +110,18 @@ impl<'a> Fields<'a> {
     /// Rejects the remaining keys even if they are empty, where the mere presence of a key selects something.
     pub(super) fn reject_rest(&mut self, reason: &str) {
         for (key, _) in std::mem::take(&mut self.values).into_values().filter(|(_, value)| !value.is_null()) {
-            self.refuse(key, reason);
+            self.reject(key, reason);
         }
     }
 
-    pub(super) fn refuse(&self, key: &str, text: impl Into<String>) {
-        self.refuse_at(self.place.key(key), text);
+    pub(super) fn reject(&self, key: &str, text: impl Into<String>) {
+        self.reject_at(self.place.key(key), text);
     }
 
-    fn refuse_at(&self, place: FieldPath, text: impl Into<String>) {
-        let mut refused = self.diagnostics.refused.borrow_mut();
-        if refused.len() < NOTES_MAX {
-            refused.push(Note { place, text: text.into() });
+    fn reject_at(&self, place: FieldPath, text: impl Into<String>) {
+        let mut rejected = self.diagnostics.rejected.borrow_mut();
+        if rejected.len() < NOTES_MAX {
+            rejected.push(Note { place, text: text.into() });
         }
     }
 
@@ -167,7 +167,7 @@ impl<'a> Fields<'a> {
         self.record(key, json.clone());
         let value = read(json);
         if value.is_none() {
-            self.refuse(key, format!("{} is not {what}", shown(json)));
+            self.reject(key, format!("{} is not {what}", shown(json)));
         }
         value
     }
@@ -184,7 +184,7 @@ impl<'a> Fields<'a> {
         read: impl FnOnce(&str) -> Result<T, E>,
     ) -> Option<T> {
         let text = self.text(key)?;
-        read(&text).map_err(|error| self.refuse(key, error.to_string())).ok()
+        read(&text).map_err(|error| self.reject(key, error.to_string())).ok()
     }
 
     /// Parses an enum value of the model by name.
@@ -241,7 +241,7 @@ impl<'a> Fields<'a> {
                 Some(text) => read(text).map_err(|error| error.to_string()),
                 None => Err(format!("{} is not a string", shown(json))),
             };
-            value.map_err(|why| self.refuse_at(self.place.key(key).item(index), why)).ok()
+            value.map_err(|why| self.reject_at(self.place.key(key).item(index), why)).ok()
         };
         list.into_iter().flatten().enumerate().filter_map(one).collect()
     }
@@ -255,7 +255,7 @@ impl<'a> Fields<'a> {
             match name {
                 Some(name) if name == on => is_on = true,
                 Some(name) if name == off => is_on = false,
-                other => self.refuse(key, unknown(other.unwrap_or_default(), &[on, off])),
+                other => self.reject(key, unknown(other.unwrap_or_default(), &[on, off])),
             }
         }
         is_on
@@ -266,7 +266,7 @@ impl<'a> Fields<'a> {
         let object = self.take(key, "an object", Json::as_object);
         let one = |(name, json): (&String, &Json)| {
             if json.as_str().is_none() {
-                self.refuse_at(self.place.key(key).key(name), format!("{} is not a string", shown(json)));
+                self.reject_at(self.place.key(key).key(name), format!("{} is not a string", shown(json)));
             }
             Some((name.clone(), json.as_str()?.to_owned()))
         };

@@ -6,11 +6,11 @@ use rswarm_control::model::{HealthTest, Probe, Readiness};
 
 // The format of Docker's API. Probes that Docker does not have are called `HTTP` and `TCP`.
 shown! {
-    Probe => |probe| words(probe);
+    Probe => |probe| message(probe);
     HealthTest => |test| match test {
         HealthTest::Image => Vec::new(),
         HealthTest::None => vec!["NONE".to_owned()],
-        HealthTest::Probe(probe) => words(probe),
+        HealthTest::Probe(probe) => message(probe),
     };
 }
 
@@ -18,7 +18,7 @@ pub(super) fn readiness(spec: &Option<Readiness>) -> Struct {
     spec.as_ref().map_or_else(|| Struct::new(Readiness::KIND), Readiness::keys)
 }
 
-fn words(probe: &Probe) -> Vec<String> {
+fn message(probe: &Probe) -> Vec<String> {
     match probe {
         Probe::Command(args) => std::iter::once("CMD".to_owned()).chain(args.iter().cloned()).collect(),
         Probe::Shell(line) => vec!["CMD-SHELL".into(), line.clone()],

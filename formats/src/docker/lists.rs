@@ -30,7 +30,7 @@ pub fn lists(files: &Files) -> Declared {
                 Ok(object) => source.declare(&object, &mut declared, &mut names),
                 Err(error) => {
                     let (line, text) = (error.line(), error.to_string());
-                    declared.diagnostics.push(source.remark(
+                    declared.diagnostics.push(source.warning(
                         line,
                         FieldPath::default(),
                         Outcome::Rejected,
@@ -129,10 +129,10 @@ impl Source<'_> {
     fn found(&self, place: &FieldPath, outcome: Outcome, text: String) -> Diagnostic {
         let line = self.lines.line(self.lines.find(self.start, place));
         let steps: Vec<Step> = [&self.place.0[..], &place.0[..]].concat();
-        self.remark(line, FieldPath(steps), outcome, text)
+        self.warning(line, FieldPath(steps), outcome, text)
     }
 
-    fn remark(&self, line: usize, place: FieldPath, outcome: Outcome, text: String) -> Diagnostic {
+    fn warning(&self, line: usize, place: FieldPath, outcome: Outcome, text: String) -> Diagnostic {
         Diagnostic { file: self.file.to_owned(), line, place, outcome, text }
     }
 }
@@ -192,7 +192,8 @@ mod tests {
         assert_eq!(declared.networks.keys().collect::<Vec<_>>(), ["front"]);
         assert_eq!(declared.services["web"].networks[0].network, "front");
         assert!(!declared.is_whole());
-        let diagnostics = declared.diagnostics.iter().map(|remark| format!("{:?} {remark}", remark.outcome));
+        let diagnostics =
+            declared.diagnostics.iter().map(|warning| format!("{:?} {warning}", warning.outcome));
         assert_eq!(
             diagnostics.collect::<Vec<_>>(),
             [

@@ -6,7 +6,9 @@ use super::value::{Struct, Value};
 use crate::short::host_address_text;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use rswarm_control::model::{ContentFile, OnChange, Profile, Seccomp, Swap, TaskResources, Ulimit, Userns};
+use rswarm_control::model::{
+    ContentFile, OnChange, RuntimeOptions, Seccomp, Swap, TaskResources, Ulimit, Userns,
+};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -93,15 +95,15 @@ fn files([id, name]: [&'static str; 2], files: &[ContentFile]) -> Vec<Struct> {
     files.iter().map(file).collect()
 }
 
-pub(super) fn privileges(profile: &Profile) -> Struct {
+pub(super) fn privileges(profile: &RuntimeOptions) -> Struct {
     let disabled = || Struct::new("AppArmorOpts").with("Mode", "disabled");
-    let apparmor = (profile.apparmor == Profile::UNCONFINED).then(disabled);
+    let apparmor = (profile.apparmor == RuntimeOptions::UNCONFINED).then(disabled);
     Struct::new("Privileges").maybe("Seccomp", seccomp(&profile.seccomp)).maybe("AppArmor", apparmor)
 }
 
 /// Docker's services have no key for a named profile.
 pub(super) fn apparmor_profile(name: &str) -> &str {
-    if name == Profile::UNCONFINED { "" } else { name }
+    if name == RuntimeOptions::UNCONFINED { "" } else { name }
 }
 
 fn seccomp(filter: &Seccomp) -> Option<Struct> {

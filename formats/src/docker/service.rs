@@ -45,18 +45,18 @@ pub fn described(
 pub fn sparse_spec(of: &ServiceSpec) -> Struct {
     let usual = UpdateConfig::default();
     let stop_grace = of.task.containers.first().map(|container| container.stop_grace);
-    let is_usual_grace = stop_grace == Some(ContainerSpec::new("").stop_grace);
+    let is_default_grace = stop_grace == Some(ContainerSpec::new("").stop_grace);
     let settings: [(bool, &[&str]); 4] = [
         (of.update == usual, &["UpdateConfig"]),
         (of.rollback == usual, &["RollbackConfig"]),
         (of.task.restart == RestartPolicy::default(), &["TaskTemplate", "RestartPolicy"]),
-        (is_usual_grace, &["TaskTemplate", "ContainerSpec", "StopGracePeriod"]),
+        (is_default_grace, &["TaskTemplate", "ContainerSpec", "StopGracePeriod"]),
     ];
-    let mut shown = spec(of);
-    for (_, path) in settings.into_iter().filter(|(is_usual, _)| *is_usual) {
-        shown.remove(path);
+    let mut rendered = spec(of);
+    for (_, path) in settings.into_iter().filter(|(is_default, _)| *is_default) {
+        rendered.remove(path);
     }
-    shown
+    rendered
 }
 
 /// A service as its user specified it.
@@ -70,13 +70,13 @@ pub(super) fn task_template(spec: &ServiceSpec) -> Struct {
 
 /// The spec of a task, with what Docker keeps there and rswarm elsewhere: aliases and the log driver.
 pub(super) fn task(task: &TaskSpec, endpoint: &EndpointSpec) -> Struct {
-    let mut shown = task.keys();
+    let mut rendered = task.keys();
     if !endpoint.aliases.is_empty() {
-        shown.set("Networks", joined(task, endpoint));
+        rendered.set("Networks", joined(task, endpoint));
     }
     let log =
-        task.containers.first().map_or_else(|| LogDriver::default().keys(), |main| main.profile.log.keys());
-    shown.maybe("LogDriver", log).with("Runtime", "container")
+        task.containers.first().map_or_else(|| LogDriver::default().keys(), |main| main.options.log.keys());
+    rendered.maybe("LogDriver", log).with("Runtime", "container")
 }
 
 pub(super) fn networks(task: &TaskSpec) -> Vec<Struct> {

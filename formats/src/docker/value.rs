@@ -198,8 +198,8 @@ impl Value {
             }
             Self::Struct(Struct { written: Some(json), .. }) => out.write_str(json),
             Self::Struct(object) => {
-                let shown = object.fields.iter().filter(|field| field.always || !field.value.is_blank());
-                block(out, indent, ['{', '}'], shown, |out, field, deeper| {
+                let rendered = object.fields.iter().filter(|field| field.always || !field.value.is_blank());
+                block(out, indent, ['{', '}'], rendered, |out, field, deeper| {
                     entry(out, &field.name, &field.value, deeper)
                 })
             }

@@ -50,14 +50,14 @@ mod tests {
 
     #[test]
     fn words_are_split_as_a_shell_would() {
-        for (text, words) in [
+        for (text, message) in [
             ("", &[][..]),
             ("a b  c", &["a", "b", "c"]),
             ("sh -c 'echo \"hi there\"'", &["sh", "-c", "echo \"hi there\""]),
             ("a\\ b \"c \\\" d\" ''", &["a b", "c \" d", ""]),
             ("x=\"1 2\"y", &["x=1 2y"]),
         ] {
-            assert_eq!(split(text).expect(text), words);
+            assert_eq!(split(text).expect(text), message);
         }
         for text in ["'", "a \"b", "a\\"] {
             assert!(split(text).is_err(), "{text}");

@@ -69,7 +69,7 @@ fn project(line: &str) -> String {
 }
 
 fn diagnostics(declared: &Declared, outcome: Outcome) -> Vec<String> {
-    let diagnostics = declared.diagnostics.iter().filter(|remark| remark.outcome == outcome);
+    let diagnostics = declared.diagnostics.iter().filter(|warning| warning.outcome == outcome);
     diagnostics.map(ToString::to_string).collect()
 }
 
@@ -139,40 +139,40 @@ fn check(cases: &[Case]) {
 }
 
 const CONTAINER: &[Case] = &[
-    ("cap_add: [net_admin, CAP_CHOWN]", |s| container(s).profile.cap_add = texts(&["NET_ADMIN", "CHOWN"])),
+    ("cap_add: [net_admin, CAP_CHOWN]", |s| container(s).options.cap_add = texts(&["NET_ADMIN", "CHOWN"])),
     ("attach: false", |_| ()),
     ("credential_spec: {file: spec.json}", |_| ()),
     ("develop: {watch: []}", |_| ()),
     ("expose: [80]", |_| ()),
-    ("ipc: host", |s| container(s).profile.host_ipc = true),
+    ("ipc: host", |s| container(s).options.host_ipc = true),
     ("logging: {driver: syslog, options: {tag: web}}", |_| ()),
-    ("pid: host", |s| container(s).profile.host_pid = true),
+    ("pid: host", |s| container(s).options.host_pid = true),
     ("platform: ''", |_| ()),
     ("ports: ['0.0.0.0:80:80', '[::]:80:80', '127.0.0.1:81:80']", |s| {
         let bound = PortSpec { host_ip: "127.0.0.1".parse().ok(), ..port(Some(81), 80) };
         s.endpoint.ports = vec![port(Some(80), 80), bound];
     }),
-    ("privileged: true", |s| container(s).profile.privileged = true),
+    ("privileged: true", |s| container(s).options.privileged = true),
     ("pull_policy: always", |_| ()),
     ("pull_refresh_after: 1h", |_| ()),
     ("x-on-unhealthy: keep", |s| container(s).keeps_unhealthy = true),
     ("env_file: more.env\n    environment: {A: own}", |s| {
         container(s).env = env(&[("A", "own"), ("B", "own/abc"), ("PASSWORD", "pa")]);
     }),
-    ("cap_drop: [ALL]", |s| container(s).profile.cap_drop = texts(&["ALL"])),
+    ("cap_drop: [ALL]", |s| container(s).options.cap_drop = texts(&["ALL"])),
     ("command: nginx -g 'daemon off;'", |s| container(s).args = texts(&["nginx", "-g", "daemon off;"])),
     ("command: [a, b c]", |s| container(s).args = texts(&["a", "b c"])),
     ("command:", |_| ()),
-    ("configs: [site]", |s| container(s).profile.configs = vec![file("shop_site", "site")]),
+    ("configs: [site]", |s| container(s).options.configs = vec![file("shop_site", "site")]),
     ("devices: [nvidia.com/gpu=0]", |s| {
-        container(s).profile.devices = vec![Device::named("nvidia.com/gpu=0")]
+        container(s).options.devices = vec![Device::named("nvidia.com/gpu=0")]
     }),
     ("dns: 192.0.2.53", |s| {
-        container(s).profile.dns.servers = vec!["192.0.2.53".parse().expect("an address")]
+        container(s).options.dns.servers = vec!["192.0.2.53".parse().expect("an address")]
     }),
-    ("dns_opt: ['ndots:2']", |s| container(s).profile.dns.options = texts(&["ndots:2"])),
-    ("dns_search: [example.org]", |s| container(s).profile.dns.search = texts(&["example.org"])),
-    ("domainname: example.org", |s| container(s).profile.domainname = "example.org".into()),
+    ("dns_opt: ['ndots:2']", |s| container(s).options.dns.options = texts(&["ndots:2"])),
+    ("dns_search: [example.org]", |s| container(s).options.dns.search = texts(&["example.org"])),
+    ("domainname: example.org", |s| container(s).options.domainname = "example.org".into()),
     ("entrypoint: /start now", |s| container(s).command = texts(&["/start", "now"])),
     ("entrypoint: ['']", |s| container(s).command = texts(&[""])),
     ("entrypoint: ''\n    command: a b", |s| container(s).command = texts(&["a", "b"])),
@@ -184,16 +184,16 @@ const CONTAINER: &[Case] = &[
     ("environment: [A=1=2, TOKEN]", |s| container(s).env = env(&[("A", "1=2"), ("TOKEN", "abc")])),
     ("extra_hosts: ['db:192.0.2.7', 'six=::1']", |s| {
         let host = |name: &str, text: &str| (name.to_owned(), text.parse::<IpAddr>().expect("an address"));
-        container(s).profile.hosts = vec![host("db", "192.0.2.7"), host("six", "::1")];
+        container(s).options.hosts = vec![host("db", "192.0.2.7"), host("six", "::1")];
     }),
     ("extra_hosts: {db: [192.0.2.7]}", |s| {
-        container(s).profile.hosts = vec![("db".into(), "192.0.2.7".parse().expect("an address"))];
+        container(s).options.hosts = vec![("db".into(), "192.0.2.7".parse().expect("an address"))];
     }),
     ("extra_hosts: ['host.docker.internal:host-gateway']", |s| {
-        container(s).profile.hosts = vec![("host.docker.internal".into(), HOST_GATEWAY_ADDR)];
+        container(s).options.hosts = vec![("host.docker.internal".into(), HOST_GATEWAY_ADDR)];
     }),
-    ("gpus: all", |s| container(s).profile.devices = vec![Device::named("nvidia.com/gpu=all")]),
-    ("group_add: [audio, 44]", |s| container(s).profile.groups = texts(&["audio", "44"])),
+    ("gpus: all", |s| container(s).options.devices = vec![Device::named("nvidia.com/gpu=all")]),
+    ("group_add: [audio, 44]", |s| container(s).options.groups = texts(&["audio", "44"])),
     ("healthcheck: {test: curl -f localhost, interval: 1m30s, retries: 5}", |s| {
         let health = &mut container(s).health;
         health.test = HealthTest::Probe(Probe::Shell("curl -f localhost".into()));
@@ -209,27 +209,27 @@ const CONTAINER: &[Case] = &[
     }),
     ("labels: [tier=front]", |s| drop(container(s).labels.insert("tier".into(), "front".into()))),
     ("logging: {driver: json-file, options: {max-file: 3}}", |s| {
-        let log = &mut container(s).profile.log;
+        let log = &mut container(s).options.log;
         log.name = Some("json-file".into());
         log.options.insert("max-file".into(), "3".into());
     }),
-    ("oom_score_adj: -500", |s| container(s).profile.oom_score_adj = -500),
+    ("oom_score_adj: -500", |s| container(s).options.oom_score_adj = -500),
     ("read_only: 'yes'", |s| container(s).read_only = true),
     ("secrets: [{source: key, target: /k, uid: '103', mode: 0440, x-on-change: signal=HUP}]", |s| {
         let on_change = OnChange::Signal("HUP".into());
         let file = ContentFile { uid: 103, mode: 0o440, on_change, ..file("shop_key", "/k") };
-        container(s).profile.secrets = vec![file];
+        container(s).options.secrets = vec![file];
     }),
-    ("security_opt: ['apparmor:unconfined']", |s| container(s).profile.apparmor = "unconfined".into()),
+    ("security_opt: ['apparmor:unconfined']", |s| container(s).options.apparmor = "unconfined".into()),
     ("security_opt: ['seccomp:unconfined', no-new-privileges]", |s| {
-        container(s).profile.seccomp = Seccomp::Unconfined;
+        container(s).options.seccomp = Seccomp::Unconfined;
     }),
-    ("shm_size: 128m", |s| container(s).profile.shm_bytes = Some(128 << 20)),
-    ("stdin_open: true", |s| container(s).profile.stdin = true),
+    ("shm_size: 128m", |s| container(s).options.shm_bytes = Some(128 << 20)),
+    ("stdin_open: true", |s| container(s).options.stdin = true),
     ("stop_grace_period: 90s", |s| container(s).stop_grace = Duration::from_secs(90)),
     ("stop_signal: SIGINT", |s| container(s).stop_signal = Some("SIGINT".into())),
     ("sysctls: {net.core.somaxconn: 1024}", |s| {
-        container(s).profile.sysctls = [("net.core.somaxconn".to_owned(), "1024".to_owned())].into();
+        container(s).options.sysctls = [("net.core.somaxconn".to_owned(), "1024".to_owned())].into();
     }),
     ("tmpfs: '/run:size=64m,exec'", |s| {
         container(s).mounts = vec![Mount::Tmpfs {
@@ -243,7 +243,7 @@ const CONTAINER: &[Case] = &[
     }),
     ("tty: true", |s| container(s).tty = true),
     ("ulimits: {nofile: {soft: 10, hard: 20}}", |s| {
-        container(s).profile.ulimits = [("nofile".to_owned(), Ulimit { soft: 10, hard: 20 })].into();
+        container(s).options.ulimits = [("nofile".to_owned(), Ulimit { soft: 10, hard: 20 })].into();
     }),
     ("use_api_socket: true", |s| {
         let (source, target) = ("/var/run/docker.sock".to_owned(), "/var/run/docker.sock".to_owned());
@@ -252,7 +252,7 @@ const CONTAINER: &[Case] = &[
             vec![Mount::Bind { source, target, read_only: false, propagation, scope: Default::default() }];
     }),
     ("user: 1000", |s| container(s).user = Some("1000".into())),
-    ("userns_mode: auto", |s| container(s).profile.userns = Userns::Auto),
+    ("userns_mode: auto", |s| container(s).options.userns = Userns::Auto),
     ("volumes: ['data:/data:ro']", |s| container(s).mounts = vec![volume("shop_data", true)]),
     ("volumes: ['~/h:/b:ro,z']", |s| {
         let (source, target, propagation) = ("/home/ann/h".into(), "/b".into(), Propagation::Private);
@@ -385,10 +385,10 @@ fn keys_without_effect_are_noted_and_impossible_ones_refused() {
         let name = key.path.strip_prefix("services.*.").filter(|name| !name.contains('.'));
         let Some(name) = name.filter(|_| key.outcome != Outcome::Applied) else { continue };
         let declared = with(&format!("{name}: anything"));
-        let found = declared.diagnostics.iter().find(|remark| remark.outcome == key.outcome);
-        let remark = found.unwrap_or_else(|| panic!("{name}: {:?}", declared.diagnostics));
-        assert_eq!(remark.line, 4, "{name}");
-        assert!(key.remark.ends_with(&remark.text), "{name}: {}", remark.text);
+        let found = declared.diagnostics.iter().find(|warning| warning.outcome == key.outcome);
+        let warning = found.unwrap_or_else(|| panic!("{name}: {:?}", declared.diagnostics));
+        assert_eq!(warning.line, 4, "{name}");
+        assert!(key.warning.ends_with(&warning.text), "{name}: {}", warning.text);
         assert_eq!(declared.is_whole(), key.outcome == Outcome::Noted, "{name}");
         assert!(with(&format!("{name}: false")).is_whole(), "{name}: it asks for nothing");
     }
@@ -396,7 +396,7 @@ fn keys_without_effect_are_noted_and_impossible_ones_refused() {
 
 #[test]
 fn refusals_say_what_to_do() {
-    for (line, words) in [
+    for (line, message) in [
         ("imgae: x", "unknown key; did you mean `image`?"),
         ("ports: ['1-3:1-2']", "cannot map 3 published ports to 2"),
         ("ports: [80/sctp]", "expected tcp or udp"),
@@ -424,18 +424,18 @@ fn refusals_say_what_to_do() {
         ("x-api: admin\n    deploy: {labels: {rswarm.api: viewer}}", "conflicts with the role in the label"),
     ] {
         let declared = with(line);
-        let refused = diagnostics(&declared, Outcome::Rejected);
-        assert!(refused.iter().any(|remark| remark.contains(words)), "{line}: {refused:?}");
+        let rejected = diagnostics(&declared, Outcome::Rejected);
+        assert!(rejected.iter().any(|warning| warning.contains(message)), "{line}: {rejected:?}");
         assert!(
-            refused[0].starts_with("compose.yaml:") && refused[0].contains(": services.web"),
-            "{refused:?}"
+            rejected[0].starts_with("compose.yaml:") && rejected[0].contains(": services.web"),
+            "{rejected:?}"
         );
         assert!(!declared.services.contains_key("shop_web"), "{line}");
     }
     assert!(with("build: .").is_whole(), "there is an image");
     let built = declared("services:\n  web:\n    build: .\n");
-    let refused = diagnostics(&built, Outcome::Rejected);
-    assert!(refused.len() == 1 && refused[0].contains("push it to a registry"), "{refused:?}");
+    let rejected = diagnostics(&built, Outcome::Rejected);
+    assert!(rejected.len() == 1 && rejected[0].contains("push it to a registry"), "{rejected:?}");
 }
 
 #[test]
@@ -481,7 +481,7 @@ secrets:
     let container = &web.spec.task.containers[0];
     assert!(matches!(&container.mounts[0], Mount::Volume { source, .. } if source == "files"));
     assert!(matches!(&container.mounts[1], Mount::Volume { source, .. } if source == "older"));
-    assert_eq!(container.profile.secrets, [file("key", "")]);
+    assert_eq!(container.options.secrets, [file("key", "")]);
     assert_eq!(web.spec.labels["com.docker.stack.namespace"], "shop");
     assert_eq!(web.spec.labels["com.docker.stack.image"], "nginx");
     assert_eq!(container.labels["com.docker.stack.namespace"], "shop");
@@ -491,8 +491,8 @@ secrets:
 fn names_that_the_cluster_cannot_have_are_refused() {
     for service in ["web-", "w+b"] {
         let declared = declared(&format!("services:\n  {service}:\n    image: nginx\n"));
-        let refused = diagnostics(&declared, Outcome::Rejected).concat();
-        assert!(refused.contains(&format!("invalid service name `shop_{service}`")), "{refused}");
+        let rejected = diagnostics(&declared, Outcome::Rejected).concat();
+        assert!(rejected.contains(&format!("invalid service name `shop_{service}`")), "{rejected}");
     }
 }
 
@@ -576,18 +576,18 @@ configs:
     ];
     assert_eq!(found.collect::<Vec<_>>(), expected);
     assert!(contents[0].template && contents[0].labels["tier"] == "front");
-    for (secret, words) in [
+    for (secret, message) in [
         ("{environment: NOPE}", "the variable `NOPE` is not set"),
         ("{file: none.txt}", "cannot read none.txt: no such file"),
         ("{content: ''}", "a secret must not be empty"),
         ("{}", "a secret needs exactly one of `file`"),
         ("{file: key.txt, environment: TOKEN}", "a secret needs exactly one of `file`"),
     ] {
-        let refused = diagnostics(
+        let rejected = diagnostics(
             &self::declared(&format!("services: {{}}\nsecrets:\n  key: {secret}\n")),
             Outcome::Rejected,
         );
-        assert!(refused.concat().contains(words), "{secret}: {refused:?}");
+        assert!(rejected.concat().contains(message), "{secret}: {rejected:?}");
     }
 }
 
@@ -595,7 +595,7 @@ configs:
 fn a_file_beside_the_project_becomes_a_config() {
     let declared = with("volumes: ['./nginx.conf:/etc/nginx/nginx.conf:ro', './check.sh:/check']");
     assert_eq!(diagnostics(&declared, Outcome::Rejected), [""; 0]);
-    let configs = &declared.services["shop_web"].spec.task.containers[0].profile.configs;
+    let configs = &declared.services["shop_web"].spec.task.containers[0].options.configs;
     let program = ContentFile { mode: 0o555, ..file("shop_check.sh", "/check") };
     assert_eq!(*configs, [file("shop_nginx.conf", "/etc/nginx/nginx.conf"), program]);
     assert!(declared.contents.iter().any(|content| content.name == "shop_nginx.conf"));
@@ -629,16 +629,16 @@ fn a_service_ends_if_another_waits_for_its_end() {
     };
     let declared = project("");
     assert_eq!(declared.services["shop_setup"].spec.task.restart.condition, RestartCondition::OnFailure);
-    let refused = diagnostics(&project("restart: always"), Outcome::Rejected).concat();
-    assert!(refused.contains("prevents the service from completing"), "{refused}");
+    let rejected = diagnostics(&project("restart: always"), Outcome::Rejected).concat();
+    assert!(rejected.contains("prevents the service from completing"), "{rejected}");
 }
 
 #[test]
 fn services_that_wait_for_each_other_are_refused_with_their_path() {
     let service = |name: &str, waits: &str| format!("  {name}:\n    image: x\n    depends_on: [{waits}]\n");
     let project = [service("a", "b"), service("b", "c, d"), service("c", ""), service("d", "b")].concat();
-    let refused = diagnostics(&declared(&format!("services:\n{project}")), Outcome::Rejected);
-    assert_eq!(refused, ["compose.yaml:5: services.b: dependency cycle: b → d → b"]);
+    let rejected = diagnostics(&declared(&format!("services:\n{project}")), Outcome::Rejected);
+    assert_eq!(rejected, ["compose.yaml:5: services.b: dependency cycle: b → d → b"]);
 }
 
 #[test]
@@ -678,7 +678,7 @@ fn the_manual_lists_all_keys() {
                 Outcome::Noted => "noted",
                 Outcome::Rejected => "refused",
             };
-            format!("| `{}` | {outcome} | {} |", key.path, key.remark).replace("|  |", "| |")
+            format!("| `{}` | {outcome} | {} |", key.path, key.warning).replace("|  |", "| |")
         })
         .collect();
     let is_row = |line: &&str| line.starts_with("| `");

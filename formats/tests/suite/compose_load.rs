@@ -44,8 +44,8 @@ fn whole(text: &str) -> String {
 fn refusals(text: &str) -> Vec<String> {
     match load(&files(&[("compose.yaml", text)]), &options(&["compose.yaml"], &[])) {
         Loading::Rejected(diagnostics) => {
-            let refused = diagnostics.iter().filter(|remark| remark.outcome == Outcome::Rejected);
-            refused.map(ToString::to_string).collect()
+            let rejected = diagnostics.iter().filter(|warning| warning.outcome == Outcome::Rejected);
+            rejected.map(ToString::to_string).collect()
         }
         other => panic!("{text}: {other:?}"),
     }
@@ -99,7 +99,7 @@ fn a_file_means_the_same_however_it_was_saved() {
 
 #[test]
 fn mistakes_are_refused_with_line_and_cure() {
-    for (text, words) in [
+    for (text, message) in [
         ("services:\n\tweb:\n", "compose.yaml:2: the line is indented with a tab"),
         (
             "services:\n  web:\n    image:nginx\n",
@@ -133,7 +133,7 @@ fn mistakes_are_refused_with_line_and_cure() {
         ),
     ] {
         let refusals = refusals(text);
-        assert!(refusals.iter().any(|refusal| refusal.contains(words)), "{text}: {refusals:?}");
+        assert!(refusals.iter().any(|refusal| refusal.contains(message)), "{text}: {refusals:?}");
     }
 }
 
@@ -143,10 +143,10 @@ fn an_unset_variable_becomes_nothing_with_a_remark() {
     let project = project(&files, &options(&["compose.yaml"], &[]));
     assert_eq!(write(&project.root), "services:\n  a:\n    image: x\n    user: \"\"\n");
     let diagnostics: Vec<String> = project.diagnostics.iter().map(ToString::to_string).collect();
-    let [remark] = diagnostics.as_slice() else { panic!("{diagnostics:?}") };
+    let [warning] = diagnostics.as_slice() else { panic!("{diagnostics:?}") };
     assert!(
-        remark.starts_with("compose.yaml:3: services.a.image: the variable `NONE` is not set"),
-        "{remark}"
+        warning.starts_with("compose.yaml:3: services.a.image: the variable `NONE` is not set"),
+        "{warning}"
     );
     assert_eq!(project.variables["NONE"], None);
     assert_eq!(project.variables["EMPTY"], Some(String::new()));
@@ -265,13 +265,13 @@ fn bare(tree: &Node) -> Node {
 
 /// Strings that change meaning when unquoted.
 fn odd_text() -> impl Strategy<Value = String> {
-    let pieces = [
+    let chunks = [
         "a", "1", " ", "\n", "\t", "\r", "#", ": ", ":", "- ", "-", "$", "${", "}", "'", "\"", "\\", "|",
         "&a", "*a", "<<", "null", "~", "yes", "é", "\u{85}", "\u{feff}", "\0", "---", "!reset", "[", "{",
         ",", "%", "?", "@", "`",
     ];
-    let pieces = prop::collection::vec(prop::sample::select(pieces.to_vec()), 0..8);
-    prop_oneof![pieces.prop_map(|pieces| pieces.concat()), "\\PC{0,12}"]
+    let chunks = prop::collection::vec(prop::sample::select(chunks.to_vec()), 0..8);
+    prop_oneof![chunks.prop_map(|chunks| chunks.concat()), "\\PC{0,12}"]
 }
 
 fn tree() -> impl Strategy<Value = Node> {
@@ -318,7 +318,7 @@ proptest! {
         let mut files = files(&[]);
         files.contents.insert("compose.yaml".to_owned(), bytes);
         if let Loading::Rejected(diagnostics) = load(&files, &options(&["compose.yaml"], &[])) {
-            prop_assert!(diagnostics.iter().any(|remark| remark.outcome == Outcome::Rejected));
+            prop_assert!(diagnostics.iter().any(|warning| warning.outcome == Outcome::Rejected));
         }
     }
 

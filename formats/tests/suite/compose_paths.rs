@@ -34,7 +34,7 @@ fn declare(services: &str, existing: Existing) -> Declared {
 
 /// The mounts of service `a`, or the reason why it is rejected.
 fn mounts(declared: &Declared) -> String {
-    if let Some(refusal) = declared.diagnostics.iter().find(|remark| remark.outcome == Outcome::Rejected) {
+    if let Some(refusal) = declared.diagnostics.iter().find(|warning| warning.outcome == Outcome::Rejected) {
         return refusal.text.clone();
     }
     let container = &declared.services["s_a"].spec.task.containers[0];
@@ -44,7 +44,7 @@ fn mounts(declared: &Declared) -> String {
         Some(format!("{target}={source}{upload}{}", if *read_only { ":ro" } else { "" }))
     });
     let files =
-        container.profile.files().map(|(kind, it)| format!("{}={kind},{:o},{}", it.target, it.mode, it.uid));
+        container.options.files().map(|(kind, it)| format!("{}={kind},{:o},{}", it.target, it.mode, it.uid));
     volumes.chain(files).collect::<Vec<_>>().join(" ")
 }
 

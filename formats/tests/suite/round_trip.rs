@@ -55,7 +55,7 @@ pub(crate) fn written(spec: &ServiceSpec) -> Json {
 }
 
 fn read(json: &Json, absent: Absent) -> ServiceSpec {
-    let (draft, notes) = read::service(json, absent).unwrap_or_else(|refused| panic!("{refused}"));
+    let (draft, notes) = read::service(json, absent).unwrap_or_else(|rejected| panic!("{rejected}"));
     assert!(notes.is_empty(), "{notes:?}");
     draft.resolved(str::parse::<NetworkId>).expect("networks are shown by their ids")
 }
@@ -90,8 +90,8 @@ proptest! {
         let mut values = Vec::new();
         places(&json, String::new(), &mut values);
         *json.pointer_mut(&values[at.index(values.len())]).expect("it was there") = value;
-        let _ = read::service(&json, Absent::Kept(&spec)).map_err(|refused| refused.to_string());
-        let _ = read::network(&json).map_err(|refused| refused.to_string());
+        let _ = read::service(&json, Absent::Kept(&spec)).map_err(|rejected| rejected.to_string());
+        let _ = read::network(&json).map_err(|rejected| rejected.to_string());
     }
 
     #[test]
@@ -123,9 +123,9 @@ proptest! {
         let owner = (!is_left).then_some(&owner);
         let networks = BTreeMap::from([(joined.id, joined)]);
         let mut list = TaskList::new(networks.clone());
-        for shown in &tasks {
-            let alone = task::task(shown, owner, &networks);
-            prop_assert_eq!(list.task(shown, owner).to_json(), alone.to_json());
+        for rendered in &tasks {
+            let alone = task::task(rendered, owner, &networks);
+            prop_assert_eq!(list.task(rendered, owner).to_json(), alone.to_json());
         }
     }
 }
@@ -238,7 +238,7 @@ fn container(container: &mut ContainerSpec) {
     if let Some(readiness) = &mut container.readiness {
         probe(&mut readiness.probe);
     }
-    let profile = &mut container.profile;
+    let profile = &mut container.options;
     profile.hosts.iter_mut().for_each(|(name, _)| *name = word(name));
     for name in profile.cap_add.iter_mut().chain(&mut profile.cap_drop) {
         *name = word(name).to_ascii_uppercase();
@@ -309,7 +309,7 @@ fn shown(mut spec: ServiceSpec) -> ServiceSpec {
     let container = &mut task.containers[0];
     (container.image, container.image_digest) = (container.pinned_image(), None);
     container.name = "main".into();
-    let profile = &mut container.profile;
+    let profile = &mut container.options;
     (profile.standalone, profile.awaits_listener) = (false, false);
     (profile.api, profile.replaces_any_socket) = (ApiSocket::default(), false);
     for (_, file) in profile.files_mut() {

@@ -5,7 +5,7 @@ use rswarm_formats::short;
 
 /// Arbitrary strings, and nearly valid ones: fragments of real values in random order.
 fn text() -> impl Strategy<Value = String> {
-    let pieces = [
+    let chunks = [
         "80",
         ":",
         "/",
@@ -48,8 +48,8 @@ fn text() -> impl Strategy<Value = String> {
         "signal=",
         "mode=",
     ];
-    let pieces = prop::collection::vec(prop::sample::select(pieces.to_vec()), 0..12);
-    prop_oneof!["\\PC*", pieces.prop_map(|pieces| pieces.concat())]
+    let chunks = prop::collection::vec(prop::sample::select(chunks.to_vec()), 0..12);
+    prop_oneof!["\\PC*", chunks.prop_map(|chunks| chunks.concat())]
 }
 
 proptest! {

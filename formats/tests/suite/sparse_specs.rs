@@ -17,17 +17,17 @@ fn returned(sent: &Json) -> Json {
 
 #[test]
 fn defaults_are_not_added() {
-    let shown =
+    let rendered =
         returned(&json!({ "Name": "web", "TaskTemplate": { "ContainerSpec": { "Image": "nginx" } } }));
-    assert_eq!(shown["TaskTemplate"]["ContainerSpec"], json!({ "Image": "nginx" }));
+    assert_eq!(rendered["TaskTemplate"]["ContainerSpec"], json!({ "Image": "nginx" }));
     for key in ["/UpdateConfig", "/RollbackConfig", "/TaskTemplate/RestartPolicy"] {
-        assert_eq!(shown.pointer(key), None, "{key}");
+        assert_eq!(rendered.pointer(key), None, "{key}");
     }
 }
 
 #[test]
 fn settings_stay() {
-    let shown = returned(&json!({
+    let rendered = returned(&json!({
         "Name": "web",
         "TaskTemplate": {
             "ContainerSpec": { "Image": "nginx", "StopGracePeriod": 2_000_000_000_u64 },
@@ -35,8 +35,8 @@ fn settings_stay() {
         },
         "UpdateConfig": { "Parallelism": 2 },
     }));
-    assert_eq!(shown["TaskTemplate"]["ContainerSpec"]["StopGracePeriod"], 2_000_000_000_u64);
-    assert_eq!(shown["TaskTemplate"]["RestartPolicy"]["Condition"], "on-failure");
-    assert_eq!(shown["UpdateConfig"]["Parallelism"], 2);
-    assert_eq!(shown.get("RollbackConfig"), None);
+    assert_eq!(rendered["TaskTemplate"]["ContainerSpec"]["StopGracePeriod"], 2_000_000_000_u64);
+    assert_eq!(rendered["TaskTemplate"]["RestartPolicy"]["Condition"], "on-failure");
+    assert_eq!(rendered["UpdateConfig"]["Parallelism"], 2);
+    assert_eq!(rendered.get("RollbackConfig"), None);
 }

@@ -19,29 +19,29 @@ use tokio_util::sync::CancellationToken;
 const SOON: Duration = Duration::from_secs(10);
 
 /// A gateway with one port.
-struct Door {
+struct Listener {
     gateway: Arc<Gateway>,
     port: SocketAddr,
     closing: CancellationToken,
 }
 
-impl Drop for Door {
+impl Drop for Listener {
     fn drop(&mut self) {
         self.closing.cancel();
     }
 }
 
-async fn door(table: &Table, is_tls: bool, timeouts: ClientTimeouts) -> Door {
+async fn listener(table: &Table, is_tls: bool, timeouts: ClientTimeouts) -> Listener {
     door_of(Gateway::new(Connector::Direct, timeouts), table, is_tls).await
 }
 
-async fn door_of(gateway: Arc<Gateway>, table: &Table, is_tls: bool) -> Door {
+async fn door_of(gateway: Arc<Gateway>, table: &Table, is_tls: bool) -> Listener {
     gateway.apply(table);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let port = listener.local_addr().expect("it has an address");
     let closing = CancellationToken::new();
     tokio::spawn(gateway.clone().serve(listener, is_tls, closing.clone()));
-    Door { gateway, port, closing }
+    Listener { gateway, port, closing }
 }
 
 /// What a task does after reading the request headers.
@@ -75,14 +75,14 @@ async fn run(listener: TcpListener, manner: Manner, seen: Arc<AtomicUsize>) {
         tokio::spawn(async move {
             while let Some(header) = header(&mut stream).await {
                 seen.fetch_add(1, Ordering::SeqCst);
-                let answer = match manner {
+                let response = match manner {
                     Manner::Dies => return,
                     Manner::Repeats => format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{header}", header.len()),
                     Manner::Echoes => {
                         "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n".into()
                     }
                 };
-                if stream.write_all(answer.as_bytes()).await.is_err() {
+                if stream.write_all(response.as_bytes()).await.is_err() {
                     return;
                 }
                 if manner == Manner::Echoes {
@@ -115,17 +115,17 @@ fn route(rule: &str, port: u16) -> Route {
 
 /// Sends a request and returns everything received until the connection closes.
 async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &str) -> String {
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let talk = async {
         stream.write_all(request.as_bytes()).await?;
-        stream.read_to_end(&mut answer).await
+        stream.read_to_end(&mut response).await
     };
     timeout(SOON, talk).await.expect("in time").expect("an answer");
-    String::from_utf8(answer).expect("a text")
+    String::from_utf8(response).expect("a text")
 }
 
-async fn ask(door: &Door, line: &str, host: &str) -> String {
-    let stream = TcpStream::connect(door.port).await.expect("the gateway listens");
+async fn ask(listener: &Listener, line: &str, host: &str) -> String {
+    let stream = TcpStream::connect(listener.port).await.expect("the gateway listens");
     exchange(
         stream,
         &format!("{line} HTTP/1.1\r\nhost: {host}\r\nx-forwarded-for: 1.2.3.4\r\nconnection: close\r\n\r\n"),
@@ -143,13 +143,13 @@ async fn a_request_reaches_the_service_of_its_route() {
     guarded.middlewares.push(Middleware::BasicAuth(BasicAuth { users, ..BasicAuth::default() }));
     let routes = vec![route("a.test/api", port), shut, guarded];
     let services = vec![service("web", routes, 1), service("idle", vec![route("idle.test", port)], 0)];
-    let door = door(&Table { services, ..Table::default() }, false, ClientTimeouts::default()).await;
-    let answer = ask(&door, "GET /api/%78?y=1", "A.test").await;
-    assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
+    let listener = listener(&Table { services, ..Table::default() }, false, ClientTimeouts::default()).await;
+    let response = ask(&listener, "GET /api/%78?y=1", "A.test").await;
+    assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
     for line in ["GET /api/x?y=1 HTTP/1.1\r\n", "host: A.test\r\n", "x-forwarded-for: 127.0.0.1\r\n"] {
-        assert!(answer.contains(line), "{line} in {answer}");
+        assert!(response.contains(line), "{line} in {response}");
     }
-    assert!(!answer.contains("1.2.3.4"), "{answer}");
+    assert!(!response.contains("1.2.3.4"), "{response}");
     for (line, host, status) in [
         ("GET /apix", "a.test", 404),
         ("GET /", "b.test", 404),
@@ -158,8 +158,8 @@ async fn a_request_reaches_the_service_of_its_route() {
         ("GET /", "guarded.test", 401),
         ("GET /", "idle.test", 503),
     ] {
-        let answer = ask(&door, line, host).await;
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{line} {host}: {answer}");
+        let response = ask(&listener, line, host).await;
+        assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{line} {host}: {response}");
     }
 }
 
@@ -168,32 +168,32 @@ async fn an_authority_gets_the_answer_for_a_host_whatever_its_route() {
     let (port, _) = tasks(&[Manner::Repeats]).await;
     let mut moved = route("a.test", port);
     moved.middlewares.push(Middleware::Blocked("auth@file".into()));
-    let answer = HttpChallenge { host: "a.test".into(), token: "x-7_Y".into(), text: "x-7_Y.thumb".into() };
+    let response = HttpChallenge { host: "a.test".into(), token: "x-7_Y".into(), text: "x-7_Y.thumb".into() };
     let services = vec![service("web", vec![moved, route("b.test", port)], 1)];
-    let table = Table { services, answers: vec![answer], ..Table::default() };
-    let door = door(&table, false, ClientTimeouts::default()).await;
-    let told = ask(&door, "GET /.well-known/acme-challenge/x-7_Y", "a.test").await;
-    assert!(told.starts_with("HTTP/1.1 200 ") && told.ends_with("\r\n\r\nx-7_Y.thumb\n"), "{told}");
-    let told = ask(&door, "GET /.well-known/acme-challenge/x-7_Y", "b.test").await;
-    assert!(told.contains("GET /.well-known/"), "the service answers for its own certificates: {told}");
-    let told = ask(&door, "GET /.well-known/acme-challenge/other", "a.test").await;
-    assert!(told.starts_with("HTTP/1.1 503 "), "{told}");
+    let table = Table { services, challenge_responses: vec![response], ..Table::default() };
+    let listener = listener(&table, false, ClientTimeouts::default()).await;
+    let output = ask(&listener, "GET /.well-known/acme-challenge/x-7_Y", "a.test").await;
+    assert!(output.starts_with("HTTP/1.1 200 ") && output.ends_with("\r\n\r\nx-7_Y.thumb\n"), "{output}");
+    let output = ask(&listener, "GET /.well-known/acme-challenge/x-7_Y", "b.test").await;
+    assert!(output.contains("GET /.well-known/"), "the service answers for its own certificates: {output}");
+    let output = ask(&listener, "GET /.well-known/acme-challenge/other", "a.test").await;
+    assert!(output.starts_with("HTTP/1.1 503 "), "{output}");
 }
 
 #[tokio::test]
 async fn only_requests_that_tasks_may_see_twice_are_repeated() {
     let (port, seen) = tasks(&[Manner::Dies, Manner::Repeats]).await;
     let table = Table { services: vec![service("web", vec![route("a.test", port)], 2)], ..Table::default() };
-    let door = door(&table, false, ClientTimeouts::default()).await;
+    let listener = listener(&table, false, ClientTimeouts::default()).await;
     let died = || seen[0].load(Ordering::SeqCst);
     while died() == 0 {
-        assert!(ask(&door, "GET /", "a.test").await.starts_with("HTTP/1.1 200 "));
+        assert!(ask(&listener, "GET /", "a.test").await.starts_with("HTTP/1.1 200 "));
     }
     // Each request that the first task has seen fails, and the second one sees only the others.
     let (mut failed, before) = (0, (died(), seen[1].load(Ordering::SeqCst)));
     for _ in 0..20 {
-        let answer = ask(&door, "POST /", "a.test").await;
-        failed += usize::from(answer.starts_with("HTTP/1.1 502 "));
+        let response = ask(&listener, "POST /", "a.test").await;
+        failed += usize::from(response.starts_with("HTTP/1.1 502 "));
     }
     assert_eq!((died() - before.0, seen[1].load(Ordering::SeqCst) - before.1), (failed, 20 - failed));
 }
@@ -206,7 +206,7 @@ async fn a_request_without_a_way_to_its_task_goes_to_the_task_of_the_next_table(
     let mut table =
         Table { services: vec![service("web", vec![route("a.test", 80)], 1)], ..Table::default() };
     let gateway = Gateway::new(Connector::Daemon(Daemon::at(socket)), ClientTimeouts::default());
-    let door = door_of(gateway, &table, false).await;
+    let listener = door_of(gateway, &table, false).await;
     let next = Task { network: 1, address: Ipv4Addr::new(127, 0, 0, 2) };
     let serve = async {
         for call in 1.. {
@@ -222,13 +222,13 @@ async fn a_request_without_a_way_to_its_task_goes_to_the_task_of_the_next_table(
             // More attempts than a request gets when tasks refuse the connection.
             if call == 5 {
                 table.services[0].tasks = vec![next];
-                door.gateway.apply(&table);
+                listener.gateway.apply(&table);
             }
             stream.write_u8(UNREACHABLE).await.expect("it listens");
         }
     };
-    let (answer, served) = tokio::join!(ask(&door, "POST /", "a.test"), timeout(SOON, serve));
-    assert!(answer.starts_with("HTTP/1.1 204 ") && served.is_ok(), "{answer}");
+    let (response, served) = tokio::join!(ask(&listener, "POST /", "a.test"), timeout(SOON, serve));
+    assert!(response.starts_with("HTTP/1.1 204 ") && served.is_ok(), "{response}");
 }
 
 #[tokio::test]
@@ -238,39 +238,39 @@ async fn a_client_stays_with_its_task_by_a_cookie() {
     sticky.cookie = Some("home".into());
     let table =
         |tasks| Table { services: vec![service("web", vec![sticky.clone()], tasks)], ..Table::default() };
-    let door = door(&table(2), false, ClientTimeouts::default()).await;
-    let ask = async |cookie: &str| {
-        let stream = TcpStream::connect(door.port).await.expect("the gateway listens");
+    let listener = listener(&table(2), false, ClientTimeouts::default()).await;
+    let query = async |cookie: &str| {
+        let stream = TcpStream::connect(listener.port).await.expect("the gateway listens");
         let request =
             format!("GET / HTTP/1.1\r\nhost: a.test\r\ncookie: x=1; {cookie}\r\nconnection: close\r\n\r\n");
-        let answer = exchange(stream, &request).await;
-        let given = answer.lines().find_map(|line| line.strip_prefix("set-cookie: "));
+        let response = exchange(stream, &request).await;
+        let given = response.lines().find_map(|line| line.strip_prefix("set-cookie: "));
         given.map(|cookie| cookie.split(';').next().unwrap_or_default().to_owned())
     };
     let count = |task: usize| seen[task].load(Ordering::SeqCst);
-    let mut home = ask("y=2").await.expect("a cookie");
+    let mut home = query("y=2").await.expect("a cookie");
     while count(1) == 0 {
-        home = ask("y=2").await.expect("a cookie");
+        home = query("y=2").await.expect("a cookie");
     }
     let before = (count(0), count(1));
     for _ in 0..10 {
-        assert_eq!(ask(&home).await, None, "it has its cookie");
+        assert_eq!(query(&home).await, None, "it has its cookie");
     }
     assert_eq!((count(0), count(1)), (before.0, before.1 + 10));
-    door.gateway.apply(&table(1));
-    assert!(ask(&home).await.is_some_and(|other| other != home), "its task is gone");
+    listener.gateway.apply(&table(1));
+    assert!(query(&home).await.is_some_and(|other| other != home), "its task is gone");
 }
 
 #[tokio::test]
 async fn a_tunnel_outlives_other_routes_and_its_own() {
     let (port, _) = tasks(&[Manner::Echoes]).await;
     let table = Table { services: vec![service("web", vec![route("a.test", port)], 1)], ..Table::default() };
-    let door = door(&table, false, ClientTimeouts::default()).await;
-    let mut stream = TcpStream::connect(door.port).await.expect("the gateway listens");
+    let listener = listener(&table, false, ClientTimeouts::default()).await;
+    let mut stream = TcpStream::connect(listener.port).await.expect("the gateway listens");
     let request = "GET / HTTP/1.1\r\nhost: a.test\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n";
     stream.write_all(request.as_bytes()).await.expect("it is sent");
-    let answer = timeout(SOON, header(&mut stream)).await.expect("in time").expect("an answer");
-    assert!(answer.starts_with("HTTP/1.1 101 ") && answer.contains("upgrade: websocket"), "{answer}");
+    let response = timeout(SOON, header(&mut stream)).await.expect("in time").expect("an answer");
+    assert!(response.starts_with("HTTP/1.1 101 ") && response.contains("upgrade: websocket"), "{response}");
     let mut echo = async || {
         stream.write_all(b"still there").await.expect("it is sent");
         let mut echo = [0; 11];
@@ -279,33 +279,35 @@ async fn a_tunnel_outlives_other_routes_and_its_own() {
     };
     for number in 0..100 {
         let other = service("other", vec![route(&format!("{number}.test"), port)], 1);
-        door.gateway.apply(&Table { services: vec![table.services[0].clone(), other], ..Table::default() });
+        listener
+            .gateway
+            .apply(&Table { services: vec![table.services[0].clone(), other], ..Table::default() });
     }
     echo().await;
-    door.gateway.apply(&Table::default());
-    door.closing.cancel();
+    listener.gateway.apply(&Table::default());
+    listener.closing.cancel();
     echo().await;
 }
 
 #[tokio::test]
 async fn a_client_that_stops_within_a_head_is_left() {
     let timeouts = ClientTimeouts { header: Duration::from_millis(50), ..ClientTimeouts::default() };
-    let door = door(&Table::default(), false, timeouts).await;
-    let stream = TcpStream::connect(door.port).await.expect("the gateway listens");
+    let listener = listener(&Table::default(), false, timeouts).await;
+    let stream = TcpStream::connect(listener.port).await.expect("the gateway listens");
     assert_eq!(exchange(stream, "GET / HTTP/1.1\r\nhost: a").await, "");
 }
 
 #[tokio::test]
 async fn a_client_that_has_just_come_is_served_by_a_gateway_that_closes() {
-    let door = door(&Table::default(), false, ClientTimeouts::default()).await;
-    let mut stream = TcpStream::connect(door.port).await.expect("the gateway listens");
+    let listener = listener(&Table::default(), false, ClientTimeouts::default()).await;
+    let mut stream = TcpStream::connect(listener.port).await.expect("the gateway listens");
     // A response on a later connection proves that the gateway has accepted this one.
-    assert!(ask(&door, "GET /", "a.test").await.starts_with("HTTP/1.1 404 "));
-    door.closing.cancel();
+    assert!(ask(&listener, "GET /", "a.test").await.starts_with("HTTP/1.1 404 "));
+    listener.closing.cancel();
     let early = timeout(Duration::from_millis(100), stream.read_u8()).await;
     assert!(early.is_err(), "the connection has ended: {early:?}");
-    let answer = exchange(stream, "GET / HTTP/1.1\r\nhost: a.test\r\n\r\n").await;
-    assert!(answer.starts_with("HTTP/1.1 404 "), "{answer}");
+    let response = exchange(stream, "GET / HTTP/1.1\r\nhost: a.test\r\n\r\n").await;
+    assert!(response.starts_with("HTTP/1.1 404 "), "{response}");
 }
 
 #[tokio::test]
@@ -316,7 +318,7 @@ async fn each_host_has_its_certificate() {
     let certificates = vec![Certificate { name: "a".into(), pem }];
     let services = vec![service("web", vec![route("a.test", port), route("b.test", port)], 1)];
     let table = Table { services, certificates, ..Table::default() };
-    let door = door(&table, true, ClientTimeouts::default()).await;
+    let listener = listener(&table, true, ClientTimeouts::default()).await;
     let mut roots = RootCertStore::empty();
     roots.add(made.cert.der().clone()).expect("a certificate");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -324,11 +326,11 @@ async fn each_host_has_its_certificate() {
     let config = config.expect("TLS").with_root_certificates(roots).with_no_client_auth();
     let connector = TlsConnector::from(Arc::new(config));
     let connect = async |host: &'static str| {
-        let stream = TcpStream::connect(door.port).await.expect("the gateway listens");
+        let stream = TcpStream::connect(listener.port).await.expect("the gateway listens");
         connector.connect(ServerName::try_from(host).expect("a name"), stream).await
     };
     assert!(connect("b.test").await.is_err(), "it has no certificate");
     let stream = connect("a.test").await.expect("a certificate");
-    let answer = exchange(stream, "GET / HTTP/1.1\r\nhost: a.test\r\nconnection: close\r\n\r\n").await;
-    assert!(answer.contains("x-forwarded-proto: https\r\n"), "{answer}");
+    let response = exchange(stream, "GET / HTTP/1.1\r\nhost: a.test\r\nconnection: close\r\n\r\n").await;
+    assert!(response.contains("x-forwarded-proto: https\r\n"), "{response}");
 }

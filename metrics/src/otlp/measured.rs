@@ -109,7 +109,7 @@ fn cluster_metrics(cluster: &Cluster, at_ns: u64) -> Vec<Metric> {
         let is_up = node.status() == NodeStatus::Ready;
         (attributes([("host.id", &node.id), ("host.name", &node.hostname)]), f64::from(u8::from(is_up)))
     });
-    let counts = &cluster.status.trouble_counts;
+    let counts = &cluster.status.problem_counts;
     let problems = Problem::ALL.iter().map(|kind| {
         let count = counts.get(kind.word()).copied().unwrap_or_default();
         (attributes([("rswarm.problem.kind", kind.word())]), f64::from(count))

@@ -10,7 +10,7 @@ use rswarm_proto::v1::{Observed, UpdateState};
 use std::fmt::Write as _;
 
 /// Attributes as text: `a=1 b=2`.
-fn words(attributes: &[Attribute]) -> String {
+fn message(attributes: &[Attribute]) -> String {
     let message = attributes.iter().map(|one| {
         let value = one.value.as_ref().map_or("", |value| value.text.as_str());
         format!("{}={value}", one.key)
@@ -28,13 +28,13 @@ fn containers_have_the_metrics_of_opentelemetry() {
     let mut text = String::new();
     for of_resource in &measured::metrics(&facts()).resources {
         let resource = of_resource.resource.as_ref().expect("a resource");
-        writeln!(text, "{}", words(&resource.attributes)).expect("a text");
+        writeln!(text, "{}", message(&resource.attributes)).expect("a text");
         // The list of problems grows with the product.
         let metrics = of_resource.scopes.iter().flat_map(|scope| &scope.items);
         for metric in metrics.filter(|metric| metric.name != "rswarm.problems") {
             for point in points(metric) {
                 let value = point.value.expect("a value");
-                writeln!(text, "  {} {}: {value} {}", metric.name, words(&point.attributes), metric.unit)
+                writeln!(text, "  {} {}: {value} {}", metric.name, message(&point.attributes), metric.unit)
                     .expect("a text");
             }
         }
@@ -160,7 +160,7 @@ fn a_failed_container_is_an_error_in_the_logs() {
     assert_eq!((records[0].severity, records[1].severity), (9, 17));
     assert_eq!(records[1].body.as_ref().map(|body| body.text.as_str()), Some("container die web.1"));
     assert_eq!(
-        words(&records[1].attributes),
+        message(&records[1].attributes),
         "event.name=rswarm.container.die rswarm.log.index=17 rswarm.container.id=t1 rswarm.service.id=s1 host.id=n1 \
          rswarm.exitCode=3"
     );

@@ -119,39 +119,39 @@ mod tests {
 
     #[test]
     fn an_ended_task_gets_no_connections_until_the_managers_have_spoken() {
-        let (now, told) = (Instant::now(), table(&[FIRST, SECOND]));
+        let (now, report) = (Instant::now(), table(&[FIRST, SECOND]));
         let mut ended = ExitedTasks::default();
-        assert!(ended.note(&told, &NodeId::new("a"), (net(), FIRST), now));
-        assert!(!ended.note(&told, &NodeId::new("a"), (net(), FIRST), now), "said once");
-        let used = ended.remove_from(told.clone());
+        assert!(ended.note(&report, &NodeId::new("a"), (net(), FIRST), now));
+        assert!(!ended.note(&report, &NodeId::new("a"), (net(), FIRST), now), "said once");
+        let used = ended.remove_from(report.clone());
         assert_eq!(used.services[0].backends, [SECOND]);
         assert_eq!(used.ports[0].backends.len(), 1);
         assert_eq!(used.endpoints.len(), 2, "open connections may still end in order");
 
         // A table without the exited task, then one with another task at its address.
         ended.prune(&table(&[SECOND]), now);
-        ended.prune(&told, now);
-        assert_eq!(ended.remove_from(told.clone()), told);
+        ended.prune(&report, now);
+        assert_eq!(ended.remove_from(report.clone()), report);
     }
 
     #[test]
     fn the_managers_table_takes_precedence() {
-        let (now, told) = (Instant::now(), table(&[FIRST]));
+        let (now, report) = (Instant::now(), table(&[FIRST]));
         let mut ended = ExitedTasks::default();
-        ended.note(&told, &NodeId::new("a"), (net(), FIRST), now);
+        ended.note(&report, &NodeId::new("a"), (net(), FIRST), now);
         assert_eq!(ended.next(), Some(now + CONFIRMATION_TIMEOUT));
-        ended.prune(&told, now + CONFIRMATION_TIMEOUT / 2);
-        assert!(ended.remove_from(told.clone()).services[0].backends.is_empty(), "refused, not tried");
-        ended.prune(&told, now + CONFIRMATION_TIMEOUT);
-        assert_eq!(ended.remove_from(told.clone()), told);
+        ended.prune(&report, now + CONFIRMATION_TIMEOUT / 2);
+        assert!(ended.remove_from(report.clone()).services[0].backends.is_empty(), "refused, not tried");
+        ended.prune(&report, now + CONFIRMATION_TIMEOUT);
+        assert_eq!(ended.remove_from(report.clone()), report);
     }
 
     #[test]
     fn a_node_speaks_for_its_own_tasks_alone() {
-        let told = table(&[FIRST, SECOND]);
+        let report = table(&[FIRST, SECOND]);
         let mut ended = ExitedTasks::default();
-        assert!(!ended.note(&told, &NodeId::new("a"), (net(), SECOND), Instant::now()));
-        assert!(!ended.note(&told, &NodeId::new("a"), (net(), [10, 50, 0, 9].into()), Instant::now()));
+        assert!(!ended.note(&report, &NodeId::new("a"), (net(), SECOND), Instant::now()));
+        assert!(!ended.note(&report, &NodeId::new("a"), (net(), [10, 50, 0, 9].into()), Instant::now()));
         assert_eq!(ended.next(), None);
     }
 }

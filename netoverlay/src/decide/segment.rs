@@ -462,16 +462,16 @@ mod tests {
             tcp: bool,
             options in 0usize..11,
             size in 1u16..1400,
-            pieces in 1usize..=COALESCED_MAX,
+            chunks in 1usize..=COALESCED_MAX,
             last in 1usize..1400,
             pushed: bool,
         ) {
-            let length = (pieces - 1) * usize::from(size) + last.min(usize::from(size));
+            let length = (chunks - 1) * usize::from(size) + last.min(usize::from(size));
             prop_assume!(length < 60_000);
             let payload: Vec<u8> = (0..length).map(|at| (at * 31) as u8).collect();
             let read = super_packet(tcp, options, size, if pushed { ACK | PSH } else { ACK }, &payload);
             let packets = cut(&read);
-            prop_assert_eq!(packets.len(), pieces);
+            prop_assert_eq!(packets.len(), chunks);
             prop_assert_eq!(join(&packets), vec![read]);
         }
 

@@ -140,7 +140,7 @@ impl Socket {
         let _turn = self.acquire();
         self.send(&messages.bytes).map_err(failed)?;
         let mut acknowledged = false;
-        let mut refused: Option<(u32, io::Error, String)> = None;
+        let mut rejected: Option<(u32, io::Error, String)> = None;
         let mut buffer = vec![0; READ_LEN];
         loop {
             let len = match self.receive(&mut buffer, libc::MSG_DONTWAIT) {
@@ -155,14 +155,14 @@ impl Socket {
                 match message.error() {
                     None => acknowledged = true,
                     Some((error, detail)) => {
-                        if refused.as_ref().is_none_or(|(sequence, ..)| message.sequence < *sequence) {
-                            refused = Some((message.sequence, error, detail));
+                        if rejected.as_ref().is_none_or(|(sequence, ..)| message.sequence < *sequence) {
+                            rejected = Some((message.sequence, error, detail));
                         }
                     }
                 }
             }
         }
-        match refused {
+        match rejected {
             None if acknowledged => Ok(()),
             None => Err(failed(io::Error::other("the kernel did not acknowledge the transaction"))),
             Some((sequence, source, detail)) => {

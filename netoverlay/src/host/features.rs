@@ -10,7 +10,7 @@ use crate::device::{
     link::Links,
     netns::Netns,
     nft::{
-        Base, Chain, ChainKind, Family, Field, Hook, Nft, Pick, Refusal, Rule, Ruleset, Statement, Table,
+        Base, Chain, ChainKind, Family, Field, Hook, Nft, Pick, RejectWith, Rule, Ruleset, Statement, Table,
         Target, Value, ct,
     },
     tun,
@@ -82,7 +82,7 @@ fn try_devices_and_rules(scratch: &Netns) -> Vec<Attempt> {
             filter,
             Statement::Is(Field::SocketTransparent, Value::Byte(1)),
         ),
-        ("nft_reject_ipv4", "allow lists", true, filter, Statement::Reject(Refusal::PortUnreachable)),
+        ("nft_reject_ipv4", "allow lists", true, filter, Statement::Reject(RejectWith::PortUnreachable)),
         ("nft_nat", "virtual IPs and DNS", true, nat, Statement::Dnat(Target::One(address, None))),
         ("nft_numgen", "load balancing", true, nat, balance(Pick::RoundRobin)),
         ("nft_hash", "client affinity", false, nat, balance(Pick::BySource)),

@@ -84,8 +84,8 @@ async fn compare(host: &Netns, scratch: &Netns, target: SocketAddr, timeout: Dur
     let from = |netns| blocking(netns, move |_| Ok(contact(target, timeout)));
     let (from_host, from_container) = tokio::try_join!(from(host), from(scratch))?;
     let Err(error) = from_container else { return Ok(Egress::Reachable) };
-    let is_refusal = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
-    if let Some(error) = from_host.as_ref().err().filter(|error| !is_refusal(error)) {
+    let is_rejection = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
+    if let Some(error) = from_host.as_ref().err().filter(|error| !is_rejection(error)) {
         return Ok(Egress::HostUnreachable { error: error.to_string() });
     }
     let firewall = Firewall::of(host).await?;
@@ -93,7 +93,7 @@ async fn compare(host: &Netns, scratch: &Netns, target: SocketAddr, timeout: Dur
     // A firewall's reject looks like a refusal by the target, unless the host gets through or the rule is found.
     let (by, fix) = match firewall.blocks_egress(protocol, target.port(), Some(target.ip())) {
         Some(Blocked { by, fix }) => (Some(by), fix),
-        None if is_refusal(&error) && from_host.is_err() => return Ok(Egress::Reachable),
+        None if is_rejection(&error) && from_host.is_err() => return Ok(Egress::Reachable),
         None if firewall.has_legacy() => (None, format!("try: {}", iptables_egress_fix("iptables-legacy"))),
         None => (
             None,

@@ -69,13 +69,13 @@ pub(crate) async fn measure(mesh: &Mesh, peer: NodeId) -> Result<Throughput, Mea
         Ok(Some(status)) if *status == [stream_header::CONNECTED] => {}
         _ => return Err(MeasureError::Declined),
     }
-    let answer = timeout(PEER_TIMEOUT, answer(&mut receiver));
-    let answer = tokio::select! {
-        answer = answer => answer,
+    let response = timeout(PEER_TIMEOUT, answer(&mut receiver));
+    let response = tokio::select! {
+        response = response => response,
         // This never completes.
-        answer = send_load(&mut sender) => answer,
+        response = send_load(&mut sender) => response,
     };
-    answer.map_err(|_| MeasureError::Silent)?.ok_or(MeasureError::Declined)
+    response.map_err(|_| MeasureError::Silent)?.ok_or(MeasureError::Declined)
 }
 
 /// Sends data for as long as the peer reads it, and then waits forever.

@@ -62,7 +62,7 @@ pub enum ReachError {
 
 impl ReachError {
     /// Whether the task refused the connection. Otherwise it is currently unreachable.
-    pub fn is_refusal(&self) -> bool {
+    pub fn is_rejection(&self) -> bool {
         match self {
             Self::Here(error) => error.kind() == io::ErrorKind::ConnectionRefused,
             Self::There => true,

@@ -14,7 +14,7 @@ use crate::{
     device::{
         conntrack::{Connection, TCP, UDP},
         nft::{
-            Base, Chain, ChainKind, Elements, Family, Field, Hook, Pick, Refusal, Rule, Set, Statement,
+            Base, Chain, ChainKind, Elements, Family, Field, Hook, Pick, RejectWith, Rule, Set, Statement,
             Table, Target, Value, Verdict, ct, priority,
         },
     },
@@ -78,7 +78,7 @@ pub(super) fn table(spec: &Spec, backends: &Backends) -> Table {
         let rules = vec![Rule(vec![Statement::Dnat(Target::Of(pick, tasks))])];
         table.chains.push(Chain::regular(chain_of(vip), rules));
     }
-    table.chains.push(refusal("refuse", Refusal::PortUnreachable));
+    table.chains.push(refusal("refuse", RejectWith::PortUnreachable));
     let mut first = vec![
         // Packets of TCP and UDP, and errors that belong to them.
         Rule(vec![
@@ -132,10 +132,10 @@ pub(super) fn table(spec: &Spec, backends: &Backends) -> Table {
 
 /// A chain that rejects immediately, so that clients do not wait for a timeout: TCP with a reset, other protocols with
 /// `otherwise`.
-pub(super) fn refusal(name: &str, otherwise: Refusal) -> Chain {
+pub(super) fn refusal(name: &str, otherwise: RejectWith) -> Chain {
     let is_tcp = Statement::Is(Field::Protocol, Value::Byte(TCP));
     let rules = vec![
-        Rule(vec![is_tcp, Statement::Reject(Refusal::TcpReset)]),
+        Rule(vec![is_tcp, Statement::Reject(RejectWith::TcpReset)]),
         Rule(vec![Statement::Reject(otherwise)]),
     ];
     Chain::regular(name, rules)

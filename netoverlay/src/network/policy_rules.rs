@@ -9,7 +9,9 @@ use crate::{
     decide::policy::{Policy, number},
     device::{
         conntrack::TCP,
-        nft::{Chain, Elements, Field, Refusal, Rule, Set, Statement, Table, Value, Verdict, ct, tcp_flags},
+        nft::{
+            Chain, Elements, Field, RejectWith, Rule, Set, Statement, Table, Value, Verdict, ct, tcp_flags,
+        },
     },
 };
 
@@ -60,7 +62,7 @@ pub(super) fn add(table: &mut Table, spec: &Spec, policy: &Policy) -> Vec<Rule> 
         rules.push(forbid());
         table.chains.push(Chain::regular(to(service), rules));
     }
-    table.chains.push(refusal("forbid", Refusal::Prohibited));
+    table.chains.push(refusal("forbid", RejectWith::Prohibited));
     // Mid-stream packets of an untracked connection. The kernel would treat such a packet as the start of a connection
     // in the other direction, and a forbidden connection would continue as the replies to it.
     table.chains.push(Chain::regular(

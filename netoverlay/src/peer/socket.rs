@@ -254,13 +254,13 @@ fn put_control<T: Copy>(control: &mut [u64], level: libc::c_int, kind: libc::c_i
     let size = mem::size_of::<T>() as u32;
     // SAFETY: the slice is aligned for a header, and indexing checks that the header and the value fit.
     unsafe {
-        let words = libc::CMSG_SPACE(size) as usize / 8;
-        let header = control[..words].as_mut_ptr().cast::<libc::cmsghdr>();
+        let message = libc::CMSG_SPACE(size) as usize / 8;
+        let header = control[..message].as_mut_ptr().cast::<libc::cmsghdr>();
         (*header).cmsg_level = level;
         (*header).cmsg_type = kind;
         (*header).cmsg_len = libc::CMSG_LEN(size) as usize;
         libc::CMSG_DATA(header).cast::<T>().write_unaligned(value);
-        words
+        message
     }
 }
 

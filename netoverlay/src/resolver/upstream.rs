@@ -22,14 +22,14 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn ask(servers: &[SocketAddr], query: &[u8], transport: Transport) -> Option<Vec<u8>> {
     let mut refusal = None;
     for server in servers {
-        let asked = async {
+        let requested = async {
             match transport {
                 Transport::Udp => query_udp(*server, query).await,
                 Transport::Tcp => query_tcp(*server, query).await,
             }
         };
-        match timeout(QUERY_TIMEOUT, asked).await {
-            Ok(Ok(reply)) if is_refusal(&reply) => {
+        match timeout(QUERY_TIMEOUT, requested).await {
+            Ok(Ok(reply)) if is_rejection(&reply) => {
                 tracing::debug!(%server, "upstream DNS server rejected the query");
                 refusal.get_or_insert(reply);
             }
@@ -43,7 +43,7 @@ pub(super) async fn ask(servers: &[SocketAddr], query: &[u8], transport: Transpo
 
 /// Whether the reply has no information about the name: SERVFAIL, NOTIMP or REFUSED. Resolvers on the host then try
 /// their next server; a container knows only this one, which has to do that for it.
-fn is_refusal(reply: &[u8]) -> bool {
+fn is_rejection(reply: &[u8]) -> bool {
     reply.get(3).is_some_and(|flags| matches!(flags & 0x0f, 2 | 4 | 5))
 }
 
@@ -132,7 +132,7 @@ mod tests {
         let mut query = Message::query();
         query.add_query(Query::query(Name::from_utf8("example.org.").unwrap(), RecordType::A));
         let query = query.to_vec().unwrap();
-        for (codes, answer) in [
+        for (codes, response) in [
             ([ServFail, NoError], NoError),
             ([Refused, NXDomain], NXDomain),
             ([NotImp, NoError], NoError),
@@ -144,7 +144,7 @@ mod tests {
             for transport in [Transport::Udp, Transport::Tcp] {
                 let reply = ask(&servers, &query, transport).await.unwrap();
                 let code = Message::from_vec(&reply).unwrap().metadata.response_code;
-                assert_eq!(code, answer, "{codes:?} over {transport:?}");
+                assert_eq!(code, response, "{codes:?} over {transport:?}");
             }
         }
     }

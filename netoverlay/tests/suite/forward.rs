@@ -79,12 +79,12 @@ fn the_last_packets_of_a_task_are_routed_after_it_left_the_table() {
         routes.linger(former, &a);
         routes
     };
-    let answer = packet(TCP, 10, 11, b"bye");
-    assert_eq!(routes(&former).outgoing(net(1), &answer), Ok(B));
+    let response = packet(TCP, 10, 11, b"bye");
+    assert_eq!(routes(&former).outgoing(net(1), &response), Ok(B));
     assert_eq!(routes(&former).incoming(net(1), B, &packet(TCP, 11, 10, b"ok")), Ok(()));
     assert_eq!(routes(&former).incoming(net(1), C, &packet(TCP, 11, 10, b"ok")), Err(Reason::Spoofed));
     assert!(former.prune(now + LINGER_PERIOD));
-    assert_eq!(routes(&former).outgoing(net(1), &answer), Err(Reason::UnknownNetwork));
+    assert_eq!(routes(&former).outgoing(net(1), &response), Err(Reason::UnknownNetwork));
 }
 
 #[test]

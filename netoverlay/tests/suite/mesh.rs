@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::testing::{Authority, SERVER_NAME, eventually};
+use crate::testing::{SERVER_NAME, TestCa, eventually};
 use bytes::Bytes;
 use rswarm_netoverlay::{
     decide::{
@@ -38,17 +38,17 @@ fn loopback() -> SocketAddr {
     "127.0.0.1:0".parse().unwrap()
 }
 
-fn start(authority: &Authority, name: &str) -> Member {
+fn start(authority: &TestCa, name: &str) -> Member {
     start_as(authority, name, name, loopback())
 }
 
 /// Starts the node `name` with the certificate of `holder`, and the Ethernet MTU.
-fn start_as(authority: &Authority, name: &str, holder: &str, listen: SocketAddr) -> Member {
+fn start_as(authority: &TestCa, name: &str, holder: &str, listen: SocketAddr) -> Member {
     start_on(authority, name, holder, listen, 1500)
 }
 
 /// The same on a link of that MTU.
-fn start_on(authority: &Authority, name: &str, holder: &str, listen: SocketAddr, mtu: u32) -> Member {
+fn start_on(authority: &TestCa, name: &str, holder: &str, listen: SocketAddr, mtu: u32) -> Member {
     let keys = authority.keys(holder, peer::provider());
     let id = NodeId::new(name);
     let (mesh, events, accept) = Mesh::start(Config {
@@ -139,7 +139,7 @@ async fn wait_for(member: &mut Member, wanted: Event) -> Instant {
 
 #[tokio::test]
 async fn packets_sent_before_there_is_a_connection_arrive() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let (a, b) = (start(&authority, "a"), start(&authority, "b"));
     let at_b = device(&b.mesh);
     // A mesh executes commands in order: `b` knows `a` before `a` dials, and `a` has routes for the packet.
@@ -158,7 +158,7 @@ async fn packets_sent_before_there_is_a_connection_arrive() {
 
 #[tokio::test]
 async fn a_packet_too_large_for_the_path_is_answered_with_the_size_that_fits() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let (mut a, b) = (start(&authority, "a"), start(&authority, "b"));
     let at_a = device(&a.mesh);
     introduce(&[&a, &b]);
@@ -181,7 +181,7 @@ async fn a_packet_too_large_for_the_path_is_answered_with_the_size_that_fits() {
 
 #[tokio::test]
 async fn packets_are_as_large_as_the_smaller_of_two_links_allows() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     for (mtus, fits) in [([9000, 9000], 8930), ([9000, 1500], 1430), ([1460, 9000], 1390)] {
         let [a, b] = [("a", mtus[0]), ("b", mtus[1])]
             .map(|(name, mtu)| start_on(&authority, name, name, loopback(), mtu));
@@ -200,7 +200,7 @@ async fn packets_are_as_large_as_the_smaller_of_two_links_allows() {
 
 #[tokio::test]
 async fn packets_with_wrong_addresses_are_dropped_and_counted() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let (a, b, c) = (start(&authority, "a"), start(&authority, "b"), start(&authority, "c"));
     let (at_a, at_b) = (device(&a.mesh), device(&b.mesh));
     introduce(&[&a, &b, &c]);
@@ -240,43 +240,43 @@ async fn packets_with_wrong_addresses_are_dropped_and_counted() {
 
 #[tokio::test]
 async fn a_foreign_certificate_is_refused() {
-    let (ours, theirs) = (Authority::new(), Authority::new());
+    let (ours, theirs) = (TestCa::new(), TestCa::new());
     let (mut b, mallory) = (start(&ours, "b"), start(&theirs, "a"));
     introduce(&[&b, &mallory]);
-    let refused = async {
+    let rejected = async {
         loop {
             if let Event::Refused { why, .. } = b.events.recv().await.unwrap() {
                 return why;
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), refused).await.expect("the stranger is turned away");
+    tokio::time::timeout(Duration::from_secs(10), rejected).await.expect("the stranger is turned away");
     assert!(b.mesh.status().await.iter().all(|peer| !peer.connected));
     assert!(mallory.mesh.status().await.iter().all(|peer| !peer.connected));
 }
 
 #[tokio::test]
 async fn a_node_that_is_not_the_one_expected_is_refused() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let mut a = start(&authority, "a");
     let b = start_as(&authority, "b", "c", loopback());
     let c = start(&authority, "c");
     introduce(&[&a, &b, &c]);
-    let refused = async {
+    let rejected = async {
         loop {
             if let Event::Refused { why, .. } = a.events.recv().await.unwrap() {
                 return why;
             }
         }
     };
-    let why = tokio::time::timeout(Duration::from_secs(10), refused).await.unwrap();
+    let why = tokio::time::timeout(Duration::from_secs(10), rejected).await.unwrap();
     assert_eq!(why, "its certificate names c, but b was expected there");
     wait_for(&mut a, Event::Suspect(NodeId::new("b"))).await;
 }
 
 #[tokio::test]
 async fn a_node_taken_from_the_table_is_disconnected() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let (mut a, b) = (start(&authority, "a"), start(&authority, "b"));
     introduce(&[&a, &b]);
     wait_for(&mut a, Event::Connected(b.id.clone())).await;
@@ -291,7 +291,7 @@ async fn a_node_taken_from_the_table_is_disconnected() {
 
 #[tokio::test]
 async fn streams_carry_bytes_both_ways_to_their_end() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let (mut a, mut b) = (start(&authority, "a"), start(&authority, "b"));
     assert_eq!(a.mesh.open(b.id.clone()).await.unwrap_err(), OpenError::NotConnected);
     introduce(&[&a, &b]);
@@ -324,7 +324,7 @@ async fn streams_carry_bytes_both_ways_to_their_end() {
 
 #[tokio::test]
 async fn a_stream_dropped_early_is_reset() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let (mut a, mut b) = (start(&authority, "a"), start(&authority, "b"));
     introduce(&[&a, &b]);
     wait_for(&mut a, Event::Connected(b.id.clone())).await;
@@ -413,7 +413,7 @@ impl Drop for Wire {
 
 #[tokio::test]
 async fn silence_is_noticed_within_a_second_and_the_first_packet_heals_it() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let (mut a, mut b) = (start(&authority, "a"), start(&authority, "b"));
     let wire = Wire::new(b.mesh.listen());
     let (at_a, at_b) = (device(&a.mesh), device(&b.mesh));
@@ -447,7 +447,7 @@ async fn silence_is_noticed_within_a_second_and_the_first_packet_heals_it() {
 
 #[tokio::test]
 async fn a_path_that_carries_less_is_noticed_by_asking() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let (mut a, b) = (start(&authority, "a"), start(&authority, "b"));
     let wire = Wire::new(b.mesh.listen());
     let nodes = table(&[("a", a.mesh.listen()), ("b", wire.address)]);
@@ -469,7 +469,7 @@ async fn a_path_that_carries_less_is_noticed_by_asking() {
 }
 
 /// Two nodes with devices and a path between them. Sends packets from a to b until one is sealed outside of QUIC.
-async fn sealed_pair(authority: &Authority) -> ([Member; 2], Wire, [OwnedFd; 2]) {
+async fn sealed_pair(authority: &TestCa) -> ([Member; 2], Wire, [OwnedFd; 2]) {
     let (mut a, b) = (start(authority, "a"), start(authority, "b"));
     let wire = Wire::new(b.mesh.listen());
     let devices = [device(&a.mesh), device(&b.mesh)];
@@ -496,7 +496,7 @@ async fn seal_one(wire: &Wire, devices: &[OwnedFd; 2]) -> Vec<u8> {
 
 #[tokio::test]
 async fn a_sealed_packet_is_taken_once_and_only_as_it_was_sealed() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let ([_a, b], wire, devices) = sealed_pair(&authority).await;
     let sealed = seal_one(&wire, &devices).await;
     let before = b.mesh.counters().received();
@@ -510,15 +510,16 @@ async fn a_sealed_packet_is_taken_once_and_only_as_it_was_sealed() {
     for forgery in &forgeries {
         wire.forged.send((true, forgery.clone())).unwrap();
     }
-    let refused = || b.mesh.counters().dropped(Reason::Forged) + b.mesh.counters().dropped(Reason::Malformed);
-    eventually("all are counted", async || refused() == forgeries.len() as u64).await;
+    let rejected =
+        || b.mesh.counters().dropped(Reason::Forged) + b.mesh.counters().dropped(Reason::Malformed);
+    eventually("all are counted", async || rejected() == forgeries.len() as u64).await;
     assert_eq!(b.mesh.counters().received(), before);
     assert!(rustix::io::read(&devices[1], &mut [0; 100][..]).is_err(), "nothing has come through");
 }
 
 #[tokio::test]
 async fn a_forgotten_key_is_followed_by_another_and_nothing_is_lost() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let ([_a, _b], wire, devices) = sealed_pair(&authority).await;
     let before = seal_one(&wire, &devices).await;
     // An "unknown key" message. It makes no difference whether b or an attacker sends it.
@@ -529,7 +530,7 @@ async fn a_forgotten_key_is_followed_by_another_and_nothing_is_lost() {
 
 #[tokio::test]
 async fn a_path_that_carries_less_than_both_links_is_measured() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let [a, b] = ["a", "b"].map(|name| start_on(&authority, name, name, loopback(), 9000));
     let wire = Wire::new(b.mesh.listen());
     // PPPoE on the path.
@@ -545,7 +546,7 @@ async fn a_path_that_carries_less_than_both_links_is_measured() {
 
 #[tokio::test]
 async fn a_path_that_carries_less_is_noticed_while_packets_are_sealed() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let ([a, _b], wire, devices) = sealed_pair(&authority).await;
     wire.carries.store(1300, Ordering::Relaxed);
     let large = packet([10, 50, 0, 10], [10, 50, 0, 11], &[1; 1380]);
@@ -559,7 +560,7 @@ async fn a_path_that_carries_less_is_noticed_while_packets_are_sealed() {
 #[tokio::test]
 async fn a_restarted_node_is_found_again() {
     for (first, second) in [("a", "b"), ("b", "a")] {
-        let authority = Authority::new();
+        let authority = TestCa::new();
         let (stays, goes) = (start(&authority, first), start(&authority, second));
         let address = goes.mesh.listen();
         introduce(&[&stays, &goes]);

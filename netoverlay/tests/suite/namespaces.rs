@@ -249,9 +249,9 @@ fn call(netns: &Netns, to: Ipv4Addr) -> io::Result<String> {
         .run(|| {
             let mut stream = TcpStream::connect_timeout(&SocketAddr::from((to, PORT)), TIMEOUT)?;
             stream.set_read_timeout(Some(TIMEOUT))?;
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer)?;
-            Ok(answer)
+            let mut response = String::new();
+            stream.read_to_string(&mut response)?;
+            Ok(response)
         })
         .unwrap()
 }
@@ -264,8 +264,8 @@ fn ping(netns: &Netns, to: Ipv4Addr) -> io::Result<()> {
             socket.set_read_timeout(Some(TIMEOUT))?;
             socket.connect(&SocketAddr::from((to, 0)).into())?;
             socket.send(&[8, 0, 0, 0, 0, 0, 0, 1])?;
-            let mut answer = [0; 64];
-            (&socket).read(&mut answer).map(drop)
+            let mut response = [0; 64];
+            (&socket).read(&mut response).map(drop)
         })
         .unwrap()
 }
@@ -404,7 +404,7 @@ async fn an_empty_service_refuses_at_once() {
     let begun = Instant::now();
     let error = call(client.netns(), v4(100)).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused, "{error}");
-    let refused = client
+    let rejected = client
         .netns()
         .run(|| -> io::Result<usize> {
             let udp = UdpSocket::bind("0.0.0.0:0")?;
@@ -414,7 +414,7 @@ async fn an_empty_service_refuses_at_once() {
             udp.recv(&mut [0; 8])
         })
         .unwrap();
-    assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+    assert_eq!(rejected.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
     assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
 }
 
@@ -583,8 +583,8 @@ fn only(service: &str, port: Option<(table::Protocol, u16)>) -> Access {
 /// Whether a connection is refused at once.
 fn is_refused(netns: &Netns, to: Ipv4Addr) -> bool {
     let start = Instant::now();
-    let refused = call(netns, to).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused);
-    refused && start.elapsed() < Duration::from_millis(500)
+    let rejected = call(netns, to).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused);
+    rejected && start.elapsed() < Duration::from_millis(500)
 }
 
 /// The length of the response to a datagram.
@@ -834,9 +834,9 @@ async fn a_published_connection_shows_the_clients_address() {
         let mut stream = stream.into_std().unwrap();
         stream.set_nonblocking(false).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        assert_eq!(answer, "b saw 203.0.113.9");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        assert_eq!(response, "b saw 203.0.113.9");
     }
     let nobody = network.connect_from(client, SocketAddrV4::new(v4(3), PORT + 1));
     let error = tokio::time::timeout(TIMEOUT, nobody).await.unwrap().unwrap_err();
@@ -974,7 +974,7 @@ async fn an_uplink_leads_out_and_leaves_nothing() {
 #[test]
 fn every_statement_is_understood_by_the_kernel() {
     use nft::{
-        Base, Chain, ChainKind, Elements, Family, Field, Hook, Pick, Refusal, Rule, Set, Statement as S,
+        Base, Chain, ChainKind, Elements, Family, Field, Hook, Pick, RejectWith, Rule, Set, Statement as S,
         Table, Target, Value, Verdict,
     };
     let Some(pins) = Pins::new() else { return };
@@ -1016,11 +1016,11 @@ fn every_statement_is_understood_by_the_kernel() {
                 rule(&[S::AnyOf(Field::CtState, nft::ct::ESTABLISHED), S::Verdict(Verdict::Accept)]),
                 rule(&[S::Is(Field::CtDirection, Value::Byte(1)), S::Verdict(Verdict::Drop)]),
                 rule(&[S::Within(destination, address, 12), S::In(wide.clone(), "wide".into()), S::Counter]),
-                rule(&[tcp.clone(), S::NotIn(wide, "wide".into()), S::Reject(Refusal::TcpReset)]),
+                rule(&[tcp.clone(), S::NotIn(wide, "wide".into()), S::Reject(RejectWith::TcpReset)]),
                 rule(&[tcp.clone(), S::AnyOf(Field::TcpFlags, 2), S::ClampMss]),
                 rule(&[S::VerdictOf(vec![Field::InputLink], "links".into())]),
-                rule(&[S::Is(Field::SourcePort, Value::Port(1)), S::Reject(Refusal::Prohibited)]),
-                rule(&[S::Reject(Refusal::PortUnreachable)]),
+                rule(&[S::Is(Field::SourcePort, Value::Port(1)), S::Reject(RejectWith::Prohibited)]),
+                rule(&[S::Reject(RejectWith::PortUnreachable)]),
             ],
         ));
         table.chains.push(Chain::base("marks", Base::new(ChainKind::Route, Hook::Output, -150), vec![]));

@@ -9,11 +9,11 @@ mod roots;
 mod uploads;
 
 use crate::agent::{self, Agent, MemberStatus};
-use crate::blobs::{Keeper, Nodes};
+use crate::blobs::{ImageReplicator, Nodes};
 use crate::host::HostServices;
 use crate::identity::tls::Credentials;
 use crate::identity::{Identity, ManagerAddr};
-use crate::manager::cluster::refused_status;
+use crate::manager::cluster::rejection_status;
 use crate::manager::{self, Manager, leader_hint, leader_seen_within};
 use crate::rpc::access::Roles;
 use crate::rpc::dial::{Dialer, Purpose};
@@ -71,21 +71,21 @@ pub struct Member {
     /// The state of this manager's Raft membership, which the agent reports to the leader.
     member_status: watch::Sender<MemberStatus>,
     /// Set when the cluster rejects this node in its current role.
-    refused: watch::Sender<Option<Denial>>,
+    rejected: watch::Sender<Option<Denial>>,
 }
 
 /// The reason why the cluster rejects this node in its current role, and the fix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denial {
     /// The reason.
-    pub words: String,
+    pub message: String,
     /// The command that fixes it.
     pub fix: String,
 }
 
 impl std::fmt::Display for Denial {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}: {}", self.words, self.fix)
+        write!(f, "{}: {}", self.message, self.fix)
     }
 }
 
@@ -110,7 +110,7 @@ impl Member {
         let stop = CancellationToken::new();
         let tracker = TaskTracker::new();
         let superseded = identity.superseded.map(ClusterEpoch);
-        let (refused, _) = watch::channel(superseded.map(Denial::outdated));
+        let (rejected, _) = watch::channel(superseded.map(Denial::outdated));
         let state_dir = host_services.config.state_dir.clone();
 
         let mut lost = None;
@@ -178,7 +178,7 @@ impl Member {
             changing: tokio::sync::Mutex::new(()),
             lost: Mutex::new(lost),
             member_status,
-            refused,
+            rejected: rejected,
         });
         serve(&member, listener)?;
         let managers = member.agent.known_managers();
@@ -187,8 +187,8 @@ impl Member {
         let (images, registries) =
             (member.host_services.images.clone(), member.host_services.registries.clone());
         let this = Arc::downgrade(&member);
-        let keeper = Keeper::new(images, registries, Arc::new(move || this.upgrade()?.manager()));
-        member.tracker.spawn(keeper.run(member.stop.clone()));
+        let replicator = ImageReplicator::new(images, registries, Arc::new(move || this.upgrade()?.manager()));
+        member.tracker.spawn(replicator.run(member.stop.clone()));
         member.keep("conditions", conditions::monitor);
         member.keep("image garbage collector", image_gc::run);
         member.keep("uploads", uploads::keep);
@@ -233,15 +233,15 @@ impl Member {
     }
 
     /// The reason why the cluster rejects this node in its current role, if it does.
-    pub fn refused(&self) -> Option<Denial> {
-        let denial = self.refused.borrow().clone();
+    pub fn rejected(&self) -> Option<Denial> {
+        let denial = self.rejected.borrow().clone();
         denial.or_else(|| self.agent.is_left_behind().then(Denial::left_behind))
     }
 
     /// Returns once the cluster rejects this node in its current role.
     pub async fn denied(&self) {
         // An error means that the member has stopped, and with it all callers.
-        let _ = self.refused.subscribe().wait_for(Option::is_some).await;
+        let _ = self.rejected.subscribe().wait_for(Option::is_some).await;
     }
 
     /// Stops the member; containers keep running. Returns the overlay's sockets for the next daemon.
@@ -339,7 +339,7 @@ impl Roles for Member {
         let state = manager.cluster().state();
         let task = state.task(task).filter(|task| task.node == Some(node) && task.is_live());
         let container = task.and_then(|task| task.spec.containers.first());
-        container.map_or(ApiSocket::Node, |container| container.profile.api)
+        container.map_or(ApiSocket::Node, |container| container.options.api)
     }
 }
 
@@ -359,7 +359,7 @@ const LEADER_SEARCH_HEARTBEATS: u32 = 30;
 
 impl FindLeader for Member {
     fn reads(&self) -> bool {
-        self.refused().is_none() && self.lost().is_none() && self.manager().is_some()
+        self.rejected().is_none() && self.lost().is_none() && self.manager().is_some()
     }
 
     fn managers(&self) -> Vec<Channel> {
@@ -386,7 +386,7 @@ impl FindLeader for Member {
             }
             // This manager may not know yet that the last of the other managers has been upgraded.
             let state = manager.cluster().fresh().await?;
-            admission::has_level(&state, level).map_err(|refused| refused_status(&refused))
+            admission::has_level(&state, level).map_err(|rejected| rejection_status(&rejected))
         })
     }
 
@@ -399,7 +399,7 @@ impl FindLeader for Member {
 
     fn leader(&self) -> BoxFuture<'_, Result<Leader, Status>> {
         Box::pin(async move {
-            if let Some(denial) = self.refused() {
+            if let Some(denial) = self.rejected() {
                 return Err(Status::failed_precondition(denial.to_string()));
             }
             if let Some(lost) = self.lost() {

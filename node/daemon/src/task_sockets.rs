@@ -122,7 +122,7 @@ pub fn labels(spec: &ContainerSpec) -> Vec<(String, String)> {
     let paths = paths(spec).into_iter().enumerate();
     let mut labels: Vec<_> = paths.map(|(order, path)| (format!("{LABEL}.{order:03}"), path)).collect();
     if !labels.is_empty() {
-        labels.push((LABEL.to_owned(), spec.profile.api.name().to_owned()));
+        labels.push((LABEL.to_owned(), spec.options.api.name().to_owned()));
     }
     labels
 }
@@ -144,7 +144,7 @@ mod tests {
         let mut spec = ContainerSpec::new("traefik");
         spec.mounts = vec![bind("/srv", "/srv"), bind("/var/run/docker.sock", "/tmp/docker.sock")];
         assert_eq!((paths(&spec), labels(&spec)), (Vec::new(), Vec::new()), "it has that of its node");
-        spec.profile.api = ApiSocket::Viewer;
+        spec.options.api = ApiSocket::Viewer;
         assert_eq!(paths(&spec), ["/tmp/docker.sock"]);
         let label = |key: &str, value: &str| (key.to_owned(), value.to_owned());
         assert_eq!(

@@ -10,8 +10,8 @@ use std::ffi::OsString;
 #[test]
 fn every_command_is_in_one_group() {
     let program = Cli::command();
-    let shown = program.get_subcommands().filter(|command| !command.is_hide_set());
-    let mut commands: Vec<&str> = shown.map(clap::Command::get_name).collect();
+    let rendered = program.get_subcommands().filter(|command| !command.is_hide_set());
+    let mut commands: Vec<&str> = rendered.map(clap::Command::get_name).collect();
     let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
     commands.sort_unstable();
     grouped.sort_unstable();

@@ -82,8 +82,8 @@ fn named(page: &str) -> Vec<(usize, &str)> {
 /// The keys in templates: `A` and `B` in `{{.A.B}}`.
 fn in_templates(line: &str) -> Vec<&str> {
     let actions = line.split("{{").skip(1).filter_map(|rest| rest.split_once("}}"));
-    let words = actions.flat_map(|(action, _)| action.split(|c: char| c != '.' && !is_of_key(c)));
-    words
+    let message = actions.flat_map(|(action, _)| action.split(|c: char| c != '.' && !is_of_key(c)));
+    message
         .filter_map(|word| word.strip_prefix('.'))
         .flat_map(|path| path.split('.'))
         .filter(|key| !key.is_empty())
@@ -93,8 +93,8 @@ fn in_templates(line: &str) -> Vec<&str> {
 /// The keys in a row of a table. Code spans are left out, since they hold options.
 fn in_row(cell: &str) -> impl Iterator<Item = &str> {
     let texts = cell.split('`').step_by(2);
-    let words = texts.flat_map(|text| text.split(|c: char| c != '…' && !is_of_key(c)));
-    words.filter(|word| !word.is_empty() && !PROSE.contains(word))
+    let message = texts.flat_map(|text| text.split(|c: char| c != '…' && !is_of_key(c)));
+    message.filter(|word| !word.is_empty() && !PROSE.contains(word))
 }
 
 /// Whether a code span looks like a key: `Troubles`, but not `NAME` or `json`.

@@ -77,7 +77,7 @@ fn a_service_gets_files_by_their_names() {
     let words = ["service", "update", "-d", "--secret-add", "key", "--config-add", config, "web"];
     assert_eq!(rswarm(fake.socket(), &words).status.code(), Some(0));
     let task = fake.updated().expect("an update was asked for").spec.expect("a spec").task.expect("a task");
-    let profile = task.containers[0].profile.as_ref().expect("a profile");
+    let profile = task.containers[0].options.as_ref().expect("a profile");
     let (secret, config) = (&profile.secrets[0], &profile.configs[0]);
     assert_eq!((secret.name.as_str(), secret.version, secret.mode), ("key", 0, 0o444));
     assert_eq!((config.target.as_str(), config.mode), ("/etc/app.conf", 0o400));
@@ -86,8 +86,8 @@ fn a_service_gets_files_by_their_names() {
 #[test]
 fn a_login_can_be_for_the_whole_cluster() {
     let fake = Fake::start();
-    let told = answer(&fake, &["login", "--cluster", "-u", "alice", "-p", "secret", "lan:5000"]);
-    assert!(told.starts_with("Login Succeeded\n"), "{told}");
+    let output = answer(&fake, &["login", "--cluster", "-u", "alice", "-p", "secret", "lan:5000"]);
+    assert!(output.starts_with("Login Succeeded\n"), "{output}");
     let stored: serde_json::Value = serde_json::from_slice(&fake.bytes()).expect("it is JSON");
     assert_eq!(stored, serde_json::json!({ "username": "alice", "password": "secret" }));
     prints(&fake, &["login", "--cluster", "--list"], "lan:5000\n");

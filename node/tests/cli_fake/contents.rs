@@ -1,31 +1,31 @@
 //! Answers about secrets, configs and credentials.
 
-use super::{Answer, Answers, ok};
+use super::{FakeDaemon, RpcResult, ok};
 use rswarm_proto::v1 as pb;
 use tonic::{Request, Status};
 
 const CONTENT: &str = "000000000000s";
 const PAYLOAD: &str = "000000000000p";
 
-impl Answers {
-    pub fn keep(&self, request: Request<pb::AddPayloadRequest>) -> Answer<pb::AddPayloadResponse> {
+impl FakeDaemon {
+    pub fn keep(&self, request: Request<pb::AddPayloadRequest>) -> RpcResult<pb::AddPayloadResponse> {
         *self.0.bytes.lock().expect("nobody panics") = request.into_inner().bytes.to_vec();
         ok(pb::AddPayloadResponse { payload: PAYLOAD.into() })
     }
 }
 
-pub fn create(request: Request<pb::CreateContentRequest>) -> Answer<pb::CreateContentResponse> {
+pub fn create(request: Request<pb::CreateContentRequest>) -> RpcResult<pb::CreateContentResponse> {
     match request.into_inner().payload.as_str() {
         PAYLOAD => ok(pb::CreateContentResponse { id: CONTENT.into() }),
         _ => Err(Status::failed_precondition("there are no such bytes")),
     }
 }
 
-pub fn update() -> Answer<pb::UpdateContentResponse> {
+pub fn update() -> RpcResult<pb::UpdateContentResponse> {
     ok(pb::UpdateContentResponse { id: CONTENT.into(), changed: true, services: vec!["web".into()] })
 }
 
-pub fn remove(request: Request<pb::RemoveContentRequest>) -> Answer<pb::RemoveContentResponse> {
+pub fn remove(request: Request<pb::RemoveContentRequest>) -> RpcResult<pb::RemoveContentResponse> {
     let name = request.into_inner().content;
     match name.as_str() {
         "used" => {
@@ -36,7 +36,7 @@ pub fn remove(request: Request<pb::RemoveContentRequest>) -> Answer<pb::RemoveCo
 }
 
 /// One object in its second version.
-pub fn list(request: Request<pb::ListContentsRequest>) -> Answer<pb::ListContentsResponse> {
+pub fn list(request: Request<pb::ListContentsRequest>) -> RpcResult<pb::ListContentsResponse> {
     let request = request.into_inner();
     let name = if request.kind() == pb::ContentKind::Credential { "lan:5000" } else { "app_conf" };
     let version = pb::ContentVersion { payload: PAYLOAD.into(), size: 10, created_at_ms: 1 };

@@ -54,8 +54,8 @@ impl Fake {
                     let listener = tokio::net::UnixListener::bind(&path).expect("a socket");
                     let _ = ready.send(());
                     let server = tonic::transport::Server::builder()
-                        .add_service(ControlServer::new(Answers(answers.clone())))
-                        .add_service(LocalServer::new(Answers(answers.clone())))
+                        .add_service(ControlServer::new(FakeDaemon(answers.clone())))
+                        .add_service(LocalServer::new(FakeDaemon(answers.clone())))
                         .serve_with_incoming(UnixListenerStream::new(listener));
                     tokio::select! {
                         served = server => served.expect("it serves"),
@@ -106,22 +106,22 @@ impl Drop for Fake {
     }
 }
 
-struct Answers(Arc<Seen>);
+struct FakeDaemon(Arc<Seen>);
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 type Stream<T> = tokio_stream::Iter<std::vec::IntoIter<Result<T, Status>>>;
 
-fn ok<T>(answer: T) -> Answer<T> {
-    Ok(Response::new(answer))
+fn ok<T>(response: T) -> RpcResult<T> {
+    Ok(Response::new(response))
 }
 
-fn all<T>(messages: Vec<T>) -> Answer<Stream<T>> {
+fn all<T>(messages: Vec<T>) -> RpcResult<Stream<T>> {
     let messages: Vec<Result<T, Status>> = messages.into_iter().map(Ok).collect();
     ok(tokio_stream::iter(messages))
 }
 
 /// The answer to the removal of an object; there is none with the name `gone`.
-fn removed<T: Default>(name: &str) -> Answer<T> {
+fn removed<T: Default>(name: &str) -> RpcResult<T> {
     if name == "gone" { Err(Status::not_found("there is none")) } else { ok(T::default()) }
 }
 
@@ -131,7 +131,7 @@ macro_rules! unknown {
         fn $call<'a, 'b>(
             &'a self,
             _: Request<$request>,
-        ) -> std::pin::Pin<Box<dyn Future<Output = Answer<$answer>> + Send + 'b>>
+        ) -> std::pin::Pin<Box<dyn Future<Output = RpcResult<$answer>> + Send + 'b>>
         where
             'a: 'b,
             Self: 'b,
@@ -177,12 +177,12 @@ fn network() -> pb::Network {
 
 fn progress(name: &str) -> Vec<pb::ServiceProgress> {
     use pb::service_progress::State;
-    let task = |slot: u32, node: &str, observed: &str, words: &str| pb::TaskProgress {
+    let task = |slot: u32, node: &str, observed: &str, message: &str| pb::TaskProgress {
         task_id: String::new(),
         name: format!("{name}.{slot}"),
         node_name: node.into(),
         observed: observed.into(),
-        words: words.into(),
+        message: message.into(),
         serves: false,
     };
     let one = |state: State, running, desired, tasks| pb::ServiceProgress {
@@ -197,7 +197,7 @@ fn progress(name: &str) -> Vec<pb::ServiceProgress> {
         "broken" => {
             let mut end =
                 one(State::Failed, 0, 1, vec![task(1, "n1", "failed", "exited with 3: no such table")]);
-            end.words = "exited with 3: no such table".into();
+            end.message = "exited with 3: no such table".into();
             end.failing_task = "broken.1".into();
             vec![end]
         }
@@ -211,43 +211,43 @@ fn progress(name: &str) -> Vec<pb::ServiceProgress> {
 }
 
 #[tonic::async_trait]
-impl Control for Answers {
+impl Control for FakeDaemon {
     type WatchServiceStream =
         std::pin::Pin<Box<dyn futures_util::Stream<Item = Result<pb::ServiceProgress, Status>> + Send>>;
     type ExportVolumeStream = Stream<pb::ExportVolumeChunk>;
     type LogsStream = Stream<pb::LogLine>;
     type WatchRotationStream = Stream<pb::RotationProgress>;
 
-    async fn rotate_root(&self, _: Request<pb::RotateRootRequest>) -> Answer<pb::RotateRootResponse> {
+    async fn rotate_root(&self, _: Request<pb::RotateRootRequest>) -> RpcResult<pb::RotateRootResponse> {
         ok(pb::RotateRootResponse { digest: "d2".into() })
     }
 
-    async fn list_routes(&self, _: Request<pb::ListRoutesRequest>) -> Answer<pb::ListRoutesResponse> {
+    async fn list_routes(&self, _: Request<pb::ListRoutesRequest>) -> RpcResult<pb::ListRoutesResponse> {
         ok(pb::ListRoutesResponse::default())
     }
 
     async fn renew_certificates(
         &self,
         _: Request<pb::RenewCertificatesRequest>,
-    ) -> Answer<pb::RenewCertificatesResponse> {
+    ) -> RpcResult<pb::RenewCertificatesResponse> {
         ok(pb::RenewCertificatesResponse::default())
     }
 
     async fn get_internal_ca(
         &self,
         _: Request<pb::GetInternalCaRequest>,
-    ) -> Answer<pb::GetInternalCaResponse> {
+    ) -> RpcResult<pb::GetInternalCaResponse> {
         ok(pb::GetInternalCaResponse::default())
     }
 
-    async fn end_rotation(&self, _: Request<pb::EndRotationRequest>) -> Answer<pb::EndRotationResponse> {
+    async fn end_rotation(&self, _: Request<pb::EndRotationRequest>) -> RpcResult<pb::EndRotationResponse> {
         Err(Status::failed_precondition("the root certificate is not being rotated"))
     }
 
     async fn watch_rotation(
         &self,
         _: Request<pb::WatchRotationRequest>,
-    ) -> Answer<Self::WatchRotationStream> {
+    ) -> RpcResult<Self::WatchRotationStream> {
         let (rotating, digest) = (true, "d2".to_owned());
         let under_way =
             pb::RotationProgress { rotating, digest, nodes: 5, trusting: 3, ..Default::default() };
@@ -257,7 +257,7 @@ impl Control for Answers {
     async fn update_cluster(
         &self,
         request: Request<pb::UpdateClusterRequest>,
-    ) -> Answer<pb::UpdateClusterResponse> {
+    ) -> RpcResult<pb::UpdateClusterResponse> {
         *self.0.settings.lock().expect("nobody panics") = Some(request.into_inner());
         ok(pb::UpdateClusterResponse::default())
     }
@@ -265,15 +265,18 @@ impl Control for Answers {
     async fn get_join_tokens(
         &self,
         _: Request<pb::GetJoinTokensRequest>,
-    ) -> Answer<pb::GetJoinTokensResponse> {
+    ) -> RpcResult<pb::GetJoinTokensResponse> {
         ok(pb::GetJoinTokensResponse { worker: "RSWTKN-1-d-w".into(), manager: "RSWTKN-1-d-m".into() })
     }
 
-    async fn list_nodes(&self, _: Request<pb::ListNodesRequest>) -> Answer<pb::ListNodesResponse> {
+    async fn list_nodes(&self, _: Request<pb::ListNodesRequest>) -> RpcResult<pb::ListNodesResponse> {
         ok(pb::ListNodesResponse::default())
     }
 
-    async fn update_node(&self, request: Request<pb::UpdateNodeRequest>) -> Answer<pb::UpdateNodeResponse> {
+    async fn update_node(
+        &self,
+        request: Request<pb::UpdateNodeRequest>,
+    ) -> RpcResult<pb::UpdateNodeResponse> {
         // The leader may be another node than the one that the command runs on, so it must not get `self`.
         match request.into_inner().node.as_str() {
             "self" => Err(Status::not_found("no such node: self")),
@@ -281,14 +284,17 @@ impl Control for Answers {
         }
     }
 
-    async fn remove_node(&self, request: Request<pb::RemoveNodeRequest>) -> Answer<pb::RemoveNodeResponse> {
+    async fn remove_node(
+        &self,
+        request: Request<pb::RemoveNodeRequest>,
+    ) -> RpcResult<pb::RemoveNodeResponse> {
         removed(&request.get_ref().node)
     }
 
     async fn create_service(
         &self,
         request: Request<pb::CreateServiceRequest>,
-    ) -> Answer<pb::CreateServiceResponse> {
+    ) -> RpcResult<pb::CreateServiceResponse> {
         let name = request.metadata().get("rswarm-request-id").and_then(|name| name.to_str().ok());
         let name = name.unwrap_or_default().to_owned();
         let spec = request.into_inner().spec.ok_or_else(|| Status::invalid_argument("no spec"))?;
@@ -314,7 +320,7 @@ impl Control for Answers {
     async fn update_service(
         &self,
         request: Request<pb::UpdateServiceRequest>,
-    ) -> Answer<pb::UpdateServiceResponse> {
+    ) -> RpcResult<pb::UpdateServiceResponse> {
         *self.0.updated.lock().expect("nobody panics") = Some(request.into_inner());
         ok(pb::UpdateServiceResponse { id: SERVICE.into(), changed: true, ..Default::default() })
     }
@@ -322,7 +328,7 @@ impl Control for Answers {
     async fn rollback_service(
         &self,
         request: Request<pb::RollbackServiceRequest>,
-    ) -> Answer<pb::UpdateServiceResponse> {
+    ) -> RpcResult<pb::UpdateServiceResponse> {
         match request.into_inner().to {
             99 => Err(Status::not_found("service web does not remember revision 99; it has 1, and runs 2")),
             _ => ok(pb::UpdateServiceResponse { id: SERVICE.into(), changed: true, ..Default::default() }),
@@ -332,70 +338,74 @@ impl Control for Answers {
     async fn pause_update(
         &self,
         request: Request<pb::PauseUpdateRequest>,
-    ) -> Answer<pb::UpdateServiceResponse> {
+    ) -> RpcResult<pb::UpdateServiceResponse> {
         match request.into_inner().pause {
             true => Err(Status::failed_precondition("service web is not being updated")),
             false => ok(pb::UpdateServiceResponse { id: SERVICE.into(), ..Default::default() }),
         }
     }
 
-    async fn rebalance(&self, _: Request<pb::RebalanceRequest>) -> Answer<pb::RebalanceResponse> {
+    async fn rebalance(&self, _: Request<pb::RebalanceRequest>) -> RpcResult<pb::RebalanceResponse> {
         ok(pb::RebalanceResponse::default())
     }
 
     async fn remove_service(
         &self,
         request: Request<pb::RemoveServiceRequest>,
-    ) -> Answer<pb::RemoveServiceResponse> {
+    ) -> RpcResult<pb::RemoveServiceResponse> {
         ok(pb::RemoveServiceResponse { id: SERVICE.into(), name: request.into_inner().service })
     }
 
     async fn list_services(
         &self,
         request: Request<pb::ListServicesRequest>,
-    ) -> Answer<pb::ListServicesResponse> {
-        let asked = request.into_inner().services;
-        if let Some(name) = asked.iter().find(|name| *name != "web") {
-            let words = format!("there is no service `{name}`\nhelp: `rswarm service ls` shows the services");
-            return Err(Status::not_found(words));
+    ) -> RpcResult<pb::ListServicesResponse> {
+        let requested = request.into_inner().services;
+        if let Some(name) = requested.iter().find(|name| *name != "web") {
+            let message =
+                format!("there is no service `{name}`\nhelp: `rswarm service ls` shows the services");
+            return Err(Status::not_found(message));
         }
         let status = pb::ServiceStatus { running: 2, desired: 2, ..Default::default() };
         ok(pb::ListServicesResponse { services: vec![service()], statuses: vec![status] })
     }
 
-    async fn add_payload(&self, request: Request<pb::AddPayloadRequest>) -> Answer<pb::AddPayloadResponse> {
+    async fn add_payload(
+        &self,
+        request: Request<pb::AddPayloadRequest>,
+    ) -> RpcResult<pb::AddPayloadResponse> {
         self.keep(request)
     }
 
     async fn create_content(
         &self,
         request: Request<pb::CreateContentRequest>,
-    ) -> Answer<pb::CreateContentResponse> {
+    ) -> RpcResult<pb::CreateContentResponse> {
         contents::create(request)
     }
 
     async fn update_content(
         &self,
         _: Request<pb::UpdateContentRequest>,
-    ) -> Answer<pb::UpdateContentResponse> {
+    ) -> RpcResult<pb::UpdateContentResponse> {
         contents::update()
     }
 
     async fn remove_content(
         &self,
         request: Request<pb::RemoveContentRequest>,
-    ) -> Answer<pb::RemoveContentResponse> {
+    ) -> RpcResult<pb::RemoveContentResponse> {
         contents::remove(request)
     }
 
     async fn list_contents(
         &self,
         request: Request<pb::ListContentsRequest>,
-    ) -> Answer<pb::ListContentsResponse> {
+    ) -> RpcResult<pb::ListContentsResponse> {
         contents::list(request)
     }
 
-    async fn apply_set(&self, request: Request<pb::DeclaredSet>) -> Answer<pb::ApplySetResponse> {
+    async fn apply_set(&self, request: Request<pb::DeclaredSet>) -> RpcResult<pb::ApplySetResponse> {
         use pb::apply_set_response::{Done, Object};
         let specs = request.into_inner().services.into_iter().filter_map(|service| service.spec);
         // The answers about a service depend on its name, without that of its stack.
@@ -411,7 +421,7 @@ impl Control for Answers {
     async fn list_networks(
         &self,
         request: Request<pb::ListNetworksRequest>,
-    ) -> Answer<pb::ListNetworksResponse> {
+    ) -> RpcResult<pb::ListNetworksResponse> {
         let named = request.into_inner().networks;
         let others = named.into_iter().filter(|name| *name != network().name);
         let mut networks: Vec<_> =
@@ -425,14 +435,14 @@ impl Control for Answers {
     async fn watch_service(
         &self,
         request: Request<pb::WatchServiceRequest>,
-    ) -> Answer<Self::WatchServiceStream> {
+    ) -> RpcResult<Self::WatchServiceStream> {
         use futures_util::StreamExt;
         let pb::WatchServiceRequest { service: name, removal, .. } = request.into_inner();
         if name == "stuck" {
             let waits = pb::TaskProgress {
                 name: "stuck.1".into(),
                 observed: "pending".into(),
-                words: "no node has 8GiB free".into(),
+                message: "no node has 8GiB free".into(),
                 ..Default::default()
             };
             let message =
@@ -447,7 +457,7 @@ impl Control for Answers {
         ok(futures_util::stream::iter(messages.into_iter().map(Ok)).boxed())
     }
 
-    async fn logs(&self, _: Request<pb::LogsRequest>) -> Answer<Self::LogsStream> {
+    async fn logs(&self, _: Request<pb::LogsRequest>) -> RpcResult<Self::LogsStream> {
         let line = |text: &'static str, stderr| pb::LogLine {
             task_name: "web.1".into(),
             node_name: "n1".into(),
@@ -479,14 +489,14 @@ impl Control for Answers {
 }
 
 #[tonic::async_trait]
-impl Local for Answers {
+impl Local for FakeDaemon {
     type PullImageStream = Stream<pb::ImageProgress>;
     type PushImageStream = Stream<pb::ImageProgress>;
     type SaveImagesStream = Stream<pb::ImageChunk>;
     type ImportVolumeStream = Stream<pb::ImportVolumeProgress>;
     type BackupStream = Stream<pb::BackupChunk>;
 
-    async fn init(&self, request: Request<pb::InitRequest>) -> Answer<pb::InitResponse> {
+    async fn init(&self, request: Request<pb::InitRequest>) -> RpcResult<pb::InitResponse> {
         ok(pb::InitResponse {
             node_id: "0000000000001".into(),
             worker_token: "RSWTKN-1-d-w".into(),
@@ -496,11 +506,11 @@ impl Local for Answers {
         })
     }
 
-    async fn rejoin(&self, _: Request<pb::RejoinRequest>) -> Answer<pb::RejoinResponse> {
+    async fn rejoin(&self, _: Request<pb::RejoinRequest>) -> RpcResult<pb::RejoinResponse> {
         ok(pb::RejoinResponse { role: pb::Role::Manager.into() })
     }
 
-    async fn status(&self, _: Request<pb::StatusRequest>) -> Answer<pb::StatusResponse> {
+    async fn status(&self, _: Request<pb::StatusRequest>) -> RpcResult<pb::StatusResponse> {
         let is_earlier = self.0.is_earlier.load(Ordering::Relaxed);
         let level_max = if is_earlier { 0 } else { rswarm_control::level::LATEST };
         ok(pb::StatusResponse { level_max, ..Default::default() })
@@ -509,7 +519,7 @@ impl Local for Answers {
     async fn load_image(
         &self,
         request: Request<Streaming<pb::LoadImageChunk>>,
-    ) -> Answer<pb::LoadImageResponse> {
+    ) -> RpcResult<pb::LoadImageResponse> {
         let (mut chunks, mut bytes) = (request.into_inner(), 0);
         while let Some(chunk) = chunks.message().await? {
             bytes += chunk.data.len();
@@ -520,7 +530,7 @@ impl Local for Answers {
     async fn inspect_images(
         &self,
         request: Request<pb::InspectImagesRequest>,
-    ) -> Answer<pb::InspectImagesResponse> {
+    ) -> RpcResult<pb::InspectImagesResponse> {
         if let Some(name) = request.into_inner().names.iter().find(|name| *name != "web:1") {
             return Err(Status::failed_precondition(format!("no image `{name}` on this machine")));
         }
@@ -546,14 +556,14 @@ impl Local for Answers {
         ok(pb::InspectImagesResponse { images: vec![details] })
     }
 
-    async fn tag_image(&self, _: Request<pb::TagImageRequest>) -> Answer<pb::TagImageResponse> {
+    async fn tag_image(&self, _: Request<pb::TagImageRequest>) -> RpcResult<pb::TagImageResponse> {
         ok(pb::TagImageResponse {})
     }
 
     async fn prune_images(
         &self,
         request: Request<pb::PruneImagesRequest>,
-    ) -> Answer<pb::PruneImagesResponse> {
+    ) -> RpcResult<pb::PruneImagesResponse> {
         let untagged = if request.into_inner().all { vec!["web:1".into()] } else { Vec::new() };
         ok(pb::PruneImagesResponse {
             untagged,
@@ -564,7 +574,10 @@ impl Local for Answers {
         })
     }
 
-    async fn save_images(&self, request: Request<pb::SaveImagesRequest>) -> Answer<Self::SaveImagesStream> {
+    async fn save_images(
+        &self,
+        request: Request<pb::SaveImagesRequest>,
+    ) -> RpcResult<Self::SaveImagesStream> {
         let names = request.into_inner().names.join(",");
         let chunk = |text: &str| Ok(pb::ImageChunk { data: text.as_bytes().to_vec().into() });
         let last = match &*names {
@@ -574,7 +587,7 @@ impl Local for Answers {
         ok(tokio_stream::iter(vec![chunk("archive of "), last]))
     }
 
-    async fn push_image(&self, request: Request<pb::PushImageRequest>) -> Answer<Self::PushImageStream> {
+    async fn push_image(&self, request: Request<pb::PushImageRequest>) -> RpcResult<Self::PushImageStream> {
         let reference = request.into_inner().reference;
         let step = |id: &str, status: &str, digest: &str| pb::ImageProgress {
             id: id.into(),
@@ -590,11 +603,11 @@ impl Local for Answers {
     async fn remove_volume(
         &self,
         request: Request<pb::RemoveVolumeRequest>,
-    ) -> Answer<pb::RemoveVolumeResponse> {
+    ) -> RpcResult<pb::RemoveVolumeResponse> {
         removed(&request.get_ref().name)
     }
 
-    async fn login(&self, request: Request<pb::LoginRequest>) -> Answer<pb::LoginResponse> {
+    async fn login(&self, request: Request<pb::LoginRequest>) -> RpcResult<pb::LoginResponse> {
         let pb::LoginRequest { registry, username, password } = request.into_inner();
         match (&*username, &*password) {
             ("alice", "secret") => ok(pb::LoginResponse { registry }),
@@ -602,19 +615,19 @@ impl Local for Answers {
         }
     }
 
-    async fn logout(&self, request: Request<pb::LogoutRequest>) -> Answer<pb::LogoutResponse> {
+    async fn logout(&self, request: Request<pb::LogoutRequest>) -> RpcResult<pb::LogoutResponse> {
         let registry = request.into_inner().registry;
         ok(pb::LogoutResponse { known: registry == "lan:5000", registry })
     }
 
-    async fn share_logins(&self, _: Request<pb::ShareLoginsRequest>) -> Answer<pb::ShareLoginsResponse> {
+    async fn share_logins(&self, _: Request<pb::ShareLoginsRequest>) -> RpcResult<pb::ShareLoginsResponse> {
         ok(pb::ShareLoginsResponse::default())
     }
 
     async fn remove_image(
         &self,
         request: Request<pb::RemoveImageRequest>,
-    ) -> Answer<pb::RemoveImageResponse> {
+    ) -> RpcResult<pb::RemoveImageResponse> {
         removed(&request.get_ref().reference)
     }
 

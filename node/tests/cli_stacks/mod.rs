@@ -13,7 +13,7 @@ fn deployed(text: &str, options: &[&str]) -> String {
 #[test]
 fn a_service_that_fails_does_not_hide_the_others() {
     let file = "services:\n  web: {image: rswarm/demo}\n  broken: {image: rswarm/demo}\n";
-    let told = deployed(file, &[]);
+    let output = deployed(file, &[]);
     for part in [
         "service web created\n",
         "web: converged, 2 of 2 tasks running (",
@@ -21,7 +21,7 @@ fn a_service_that_fails_does_not_hide_the_others() {
         "Error: `broken` failed to converge (task broken.1): exited with 3: no such table\n",
         "--- exit 3\n",
     ] {
-        assert!(told.contains(part), "`{part}` is not in {told}");
+        assert!(output.contains(part), "`{part}` is not in {output}");
     }
     assert!(deployed(file, &["--detach"]).ends_with("--- stderr\n--- exit 0\n"));
 }
@@ -29,18 +29,21 @@ fn a_service_that_fails_does_not_hide_the_others() {
 #[test]
 fn a_stack_is_waited_for_no_longer_than_its_user_wants() {
     let file = "services:\n  stuck: {image: rswarm/demo}\n  web: {image: rswarm/demo}\n";
-    let told = deployed(file, &["--timeout", "2s"]);
-    assert!(told.contains("Error: `stuck` has not converged after 2s; task stuck.1 is pending"), "{told}");
-    assert!(told.contains("web: converged") && told.ends_with("--- exit 6\n"), "{told}");
+    let output = deployed(file, &["--timeout", "2s"]);
+    assert!(
+        output.contains("Error: `stuck` has not converged after 2s; task stuck.1 is pending"),
+        "{output}"
+    );
+    assert!(output.contains("web: converged") && output.ends_with("--- exit 6\n"), "{output}");
 }
 
 #[test]
 fn all_mistakes_in_a_file_are_told_with_their_lines() {
     let file = "services:\n  web:\n    image: rswarm/demo\n    colour: red\n    size: 3\n";
-    let told = deployed(file, &[]);
+    let output = deployed(file, &[]);
     for part in
         ["compose.yaml:4: services.web.colour: ", "compose.yaml:5: services.web.size: ", "--- exit 1\n"]
     {
-        assert!(told.contains(part), "`{part}` is not in {told}");
+        assert!(output.contains(part), "`{part}` is not in {output}");
     }
 }

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use crate::room::{Node, Ran, Room, cluster};
+use crate::sandbox::{Node, Ran, Sandbox, cluster};
 use crate::volumes::{IMAGE, load};
 
 fn run(node: &Node<'_>, line: &str) -> Ran {
@@ -35,16 +35,17 @@ fn assert_filled(directory: &Path) {
 
 #[test]
 fn files_survive_an_import_a_move_and_an_export() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 1);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 1);
     let [first, second] = &nodes[..] else { panic!("two nodes") };
-    let (source, archive, file) = (room.path("source"), room.path("data.tar"), room.path("compose.yaml"));
+    let (source, archive, file) =
+        (sandbox.path("source"), sandbox.path("data.tar"), sandbox.path("compose.yaml"));
     fill(&source);
     let service = "{image: rswarm/demo, volumes: ['data:/data']}";
     fs::write(&file, format!("services: {{db: {service}}}\nvolumes: {{data: {{external: true}}}}"))
         .expect("a file");
     let deploy = format!("stack deploy --detach=false -c {} shop", file.display());
-    run(first, &deploy).refused(1, &["external objects not found: volume data", "volume import data"]);
+    run(first, &deploy).rejected(1, &["external objects not found: volume data", "volume import data"]);
     run(first, &format!("volume import data {}", source.display())).done();
     run(first, &deploy).done();
 
@@ -56,10 +57,10 @@ fn files_survive_an_import_a_move_and_an_export() {
     first.until("it is deleted", |node| {
         run(node, "volume ls --cluster --format {{.State}}").out == "current\n"
     });
-    run(second, "leave").refused(1, &["volume data (shop_db)"]);
+    run(second, "leave").rejected(1, &["volume data (shop_db)"]);
 
     run(first, &format!("volume export data -o {}", archive.display())).done();
-    run(first, &format!("volume import data {}", archive.display())).refused(1, &["--replace"]);
+    run(first, &format!("volume import data {}", archive.display())).rejected(1, &["--replace"]);
     let former = run(first, "inspect --format {{.Status.ContainerStatus.PID}} shop_db.1").done();
     run(first, &format!("volume import --replace data {}", archive.display())).done();
     assert!(!Path::new(&format!("/proc/{}/root/data", former.trim())).exists(), "the former task still runs");
@@ -72,10 +73,10 @@ fn files_survive_an_import_a_move_and_an_export() {
 
 #[test]
 fn up_keeps_data_as_compose_does() {
-    let Some(room) = Room::open() else { return };
-    let node = room.manager("n1");
-    load(&room, &node);
-    let (project, host) = (room.path("shop"), room.path("host/logs"));
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
+    load(&sandbox, &node);
+    let (project, host) = (sandbox.path("shop"), sandbox.path("host/logs"));
     fs::create_dir(&project).expect("a directory");
     let up = |revision: u32| {
         let text = format!(
@@ -87,7 +88,7 @@ fn up_keeps_data_as_compose_does() {
         run(&node, &format!("up -f {}", project.join("compose.yaml").display()))
     };
     let has =
-        |path: &str| run(&node, &format!("cp shop_db.1:{path} {}", room.path("copy").display())).code == 0;
+        |path: &str| run(&node, &format!("cp shop_db.1:{path} {}", sandbox.path("copy").display())).code == 0;
     up(1).done();
     up(2).done();
     let swarm = run(&node, &format!("service create --name plain {IMAGE} /data/1"));
@@ -96,7 +97,7 @@ fn up_keeps_data_as_compose_does() {
 
     // A directory that has disappeared may be a disk that is not mounted.
     fs::remove_dir(&host).expect("it is empty");
-    up(3).refused(5, &["host/logs"]);
+    up(3).rejected(5, &["host/logs"]);
     assert!(!host.exists());
     fs::create_dir(&host).expect("a directory");
 
@@ -107,8 +108,8 @@ fn up_keeps_data_as_compose_does() {
 
 #[test]
 fn down_keeps_a_volume_that_has_become_external() {
-    let Some(room) = Room::open() else { return };
-    let (node, file) = (room.manager("n1"), room.path("compose.yaml"));
+    let Some(sandbox) = Sandbox::open() else { return };
+    let (node, file) = (sandbox.manager("n1"), sandbox.path("compose.yaml"));
     let project = |command: &str| run(&node, &format!("{command} -p shop -f {}", file.display())).done();
     for volume in ["{}", "{external: true, name: shop_data}"] {
         let service = "{image: rswarm/demo, volumes: ['data:/data']}";
@@ -126,20 +127,21 @@ fn down_keeps_a_volume_that_has_become_external() {
 
 #[test]
 fn an_external_volume_comes_from_docker() {
-    let Some(room) = Room::open() else { return };
-    let (node, files, docker) = (room.manager("n1"), room.path("docker/_data"), room.path("docker/docker"));
+    let Some(sandbox) = Sandbox::open() else { return };
+    let (node, files, docker) =
+        (sandbox.manager("n1"), sandbox.path("docker/_data"), sandbox.path("docker/docker"));
     fill(&files);
     let script =
         format!("#!/bin/sh\n[ \"$1 $2 $5\" = 'volume inspect old' ] && echo local 0 {}\n", files.display());
     fs::write(&docker, script)
         .and_then(|()| fs::set_permissions(&docker, fs::Permissions::from_mode(0o755)))
         .expect("a script");
-    let (file, service) = (room.path("compose.yaml"), "{image: rswarm/demo, volumes: ['data:/data']}");
+    let (file, service) = (sandbox.path("compose.yaml"), "{image: rswarm/demo, volumes: ['data:/data']}");
     fs::write(&file, format!("services: {{db: {service}}}\nvolumes: {{data: {{external: true}}}}"))
         .expect("a file");
     let up = format!("up -p shop -f {}", file.display());
-    run(&node, &up).refused(1, &["external objects not found: volume data"]);
-    let path = room.path("docker").display().to_string();
+    run(&node, &up).rejected(1, &["external objects not found: volume data"]);
+    let path = sandbox.path("docker").display().to_string();
     node.rswarm_with(&["volume", "import", "--from-docker", "data", "old"], &[("PATH", &path)]).done();
     run(&node, &up).done();
     assert_filled(&data(&node, "data"));
@@ -147,8 +149,8 @@ fn an_external_volume_comes_from_docker() {
 
 #[test]
 fn a_renamed_service_waits_for_its_former_self_across_a_restart_of_the_daemon() {
-    let Some(room) = Room::open() else { return };
-    let (mut node, file) = (room.manager("n1"), room.path("compose.yaml"));
+    let Some(sandbox) = Sandbox::open() else { return };
+    let (mut node, file) = (sandbox.manager("n1"), sandbox.path("compose.yaml"));
     let deploy = |node: &Node<'_>, name: &str, options: &str| {
         let service = "{image: rswarm/demo, command: [--ignore-sigterm], stop_grace_period: 4s, volumes: ['data:/data']}";
         fs::write(&file, format!("services: {{{name}: {service}}}\nvolumes: {{data: }}")).expect("a file");

@@ -4,7 +4,7 @@ mod capture;
 
 use crate::image_kit::Layer;
 use crate::image_kit::registry::{Door, Registry};
-use crate::room::{Node, Room, cluster};
+use crate::sandbox::{Node, Sandbox, cluster};
 use capture::Capture;
 use rswarm_control::model::{ContainerSpec, ContentFile, OnChange, ServiceSpec};
 use rswarm_proto::headers::REQUEST_ID;
@@ -45,7 +45,7 @@ fn update(node: &Node<'_>, kind: pb::ContentKind, name: &str, text: &str) {
 /// Runs a service of one task on a node.
 fn serve(manager: &Node<'_>, on: &Node<'_>, secrets: Vec<ContentFile>, configs: Vec<ContentFile>) {
     let mut container = ContainerSpec::new("rswarm/demo");
-    (container.profile.secrets, container.profile.configs) = (secrets, configs);
+    (container.options.secrets, container.options.configs) = (secrets, configs);
     let mut spec = ServiceSpec::new("web", 1, container);
     let constraint = format!("node.id=={}", on.node_id()).parse().expect("a constraint");
     Arc::make_mut(&mut spec.task).placement.constraints.push(constraint);
@@ -59,7 +59,7 @@ fn file(name: &str) -> ContentFile {
 
 /// The root of the only container that runs on a node, as this machine sees it.
 fn root(node: &Node<'_>) -> Option<PathBuf> {
-    let containers = fs::read_dir(node.room.path(&node.name).join("containers")).ok()?;
+    let containers = fs::read_dir(node.sandbox.path(&node.name).join("containers")).ok()?;
     let roots = containers.flatten().filter_map(|entry| {
         let state: serde_json::Value =
             serde_json::from_slice(&fs::read(entry.path().join("state.json")).ok()?).ok()?;
@@ -78,8 +78,8 @@ fn a_tasks_files_follow_their_versions_and_leave_with_it() {
     use pb::ContentKind::{Config, Secret};
     const DB: &str = "run/secrets/db.password";
     const APP: &str = "etc/app/app.conf";
-    let Some(room) = Room::open() else { return };
-    let mut nodes = cluster(&room, 1, 1);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut nodes = cluster(&sandbox, 1, 1);
     create(&nodes[0], Secret, "db.password", "one");
     create(&nodes[0], Config, "app", "{{.Service.Name}} {{secret \"db.password\"}} {{env \"NONE\"}}.");
     let secret = ContentFile { uid: 33, gid: 34, mode: 0o440, ..file("db.password") };
@@ -112,15 +112,15 @@ fn a_tasks_files_follow_their_versions_and_leave_with_it() {
 
     nodes[0].rswarm(&["service", "rm", "web"]).done();
     nodes[1].until("nothing is left in memory", |node| {
-        let place = node.room.path(&node.name);
+        let place = node.sandbox.path(&node.name);
         !place.join("payloads").exists() && !place.join("containers/.memory").exists()
     });
 }
 
 #[test]
 fn a_repeated_update_has_the_answer_of_the_first() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let (node, kind) = (&nodes[0], pb::ContentKind::Config);
     create(node, kind, "app", "one");
     serve(node, node, Vec::new(), vec![file("app")]);
@@ -130,8 +130,8 @@ fn a_repeated_update_has_the_answer_of_the_first() {
         let update = pb::UpdateContentRequest { kind, content, payload, ..Default::default() };
         let mut request = tonic::Request::new(update);
         request.metadata_mut().insert(REQUEST_ID, "0".repeat(32).parse().expect("digits"));
-        let answer = node.ask(async |mut client| client.control.update_content(request).await);
-        answer.expect("it is admitted").into_inner()
+        let response = node.ask(async |mut client| client.control.update_content(request).await);
+        response.expect("it is admitted").into_inner()
     };
     let first = send();
     assert!(first.changed && first.services == ["web"], "{first:?}");
@@ -140,23 +140,23 @@ fn a_repeated_update_has_the_answer_of_the_first() {
 
 #[test]
 fn a_task_without_a_usable_template_fails_with_the_file_and_the_placeholder() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     create(&nodes[0], pb::ContentKind::Config, "app", "{{.Service.Colour}}");
     serve(&nodes[0], &nodes[0], Vec::new(), vec![file("app")]);
     nodes[0].until("the reason is shown", |node| {
-        let told = node.rswarm(&["service", "ps", "--no-trunc", "web"]).out;
-        told.contains("config app") && told.contains("{{.Service.Colour}}")
+        let output = node.rswarm(&["service", "ps", "--no-trunc", "web"]).out;
+        output.contains("config app") && output.contains("{{.Service.Colour}}")
     });
 }
 
 #[test]
 fn nodes_that_never_logged_in_pull_with_the_clusters_credentials() {
-    let Some(room) = Room::open() else { return };
-    let registry = room.netns.run(Registry::start).expect("the namespace is there");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
     let (image, _) = registry.offer("x", "1", &[Layer::new().file("what", "vault").end()]);
     registry.guard(Door::Basic("Basic dTpw".into()));
-    let nodes = cluster(&room, 1, 1);
+    let nodes = cluster(&sandbox, 1, 1);
     let address = registry.address.to_string();
     create(&nodes[0], pb::ContentKind::Credential, &address, r#"{"username":"u","password":"p"}"#);
     let name = format!("{address}/x:1");
@@ -171,16 +171,16 @@ fn nodes_that_never_logged_in_pull_with_the_clusters_credentials() {
 
 #[test]
 fn a_planned_update_names_bytes_without_containing_them() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let node = &nodes[0];
     create(node, pb::ContentKind::Secret, "key", "one");
     serve(node, node, vec![file("key")], Vec::new());
     node.until("the container has its secret", |node| has(node, "run/secrets/key", "one"));
-    let text = room.path("text");
+    let text = sandbox.path("text");
     fs::write(&text, CANARY).expect("it is written");
-    let told = node.rswarm(&["secret", "update", "--dry-run", "key", text.to_str().expect("text")]).done();
-    assert!(told.contains("~ secret key\n    ~ version: 1 → 2") && told.contains("web.1"), "{told}");
+    let output = node.rswarm(&["secret", "update", "--dry-run", "key", text.to_str().expect("text")]).done();
+    assert!(output.contains("~ secret key\n    ~ version: 1 → 2") && output.contains("web.1"), "{output}");
 
     let (kind, payload) = (pb::ContentKind::Secret.into(), payload(node, CANARY));
     let request = pb::UpdateContentRequest { kind, content: "key".into(), payload, ..Default::default() };
@@ -199,9 +199,9 @@ const CANARY: &str = "canary-that-only-one-task-may-see";
 
 #[test]
 fn a_secret_is_only_where_a_task_needs_it() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 2);
-    let capture = Capture::start(&room, |packet| contains(packet, CANARY));
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 2);
+    let capture = Capture::start(&sandbox, |packet| contains(packet, CANARY));
     create(&nodes[0], pb::ContentKind::Secret, "canary", CANARY);
     serve(&nodes[0], &nodes[1], vec![file("canary")], Vec::new());
     nodes[1].until("the container has its secret", |node| has(node, "run/secrets/canary", CANARY));
@@ -213,19 +213,19 @@ fn a_secret_is_only_where_a_task_needs_it() {
     assert!(!dumps_memory(Path::new(&daemon)), "a core dump of the daemon would show it");
     assert!(dumps_memory(task.parent().expect("a process")), "containers are dumped as usual");
     let mut holding = Vec::new();
-    holders(room.directory.path(), &mut holding);
+    holders(sandbox.directory.path(), &mut holding);
     assert!(holding.is_empty(), "it is on the disk: {holding:?}");
-    for words in [
+    for message in [
         &["service", "inspect", "web"][..],
         &["service", "ps", "--no-trunc", "web"],
         &["service", "logs", "web"],
         &["events", "--since", "1h"],
     ] {
-        let ran = nodes[0].rswarm(words);
+        let ran = nodes[0].rswarm(message);
         assert!(ran.code == 0 && !ran.out.contains(CANARY) && !ran.err.contains(CANARY), "{ran}");
     }
     assert_eq!(capture.found(), 0, "it crosses the links between nodes in the clear");
-    room.inside(async |_| {
+    sandbox.inside(async |_| {
         let socket = UdpSocket::bind("127.0.0.1:0").expect("a socket");
         socket.send_to(CANARY.as_bytes(), "127.0.0.1:9").expect("loopback is up");
     });
@@ -243,8 +243,8 @@ fn a_secret_is_only_where_a_task_needs_it() {
 
 #[test]
 fn a_certificate_is_only_on_nodes_that_answer_http() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 2);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 2);
     let silent = nodes[2].node_id();
     nodes[0].rswarm(&["node", "update", "--http=false", &silent]).done();
     let made = rcgen::generate_simple_self_signed(["a.test".to_owned()]).expect("a certificate");
@@ -266,7 +266,7 @@ fn a_certificate_is_only_on_nodes_that_answer_http() {
     assert!(remembers(&nodes[0], CANARY), "the managers have it, or the search finds nothing");
     assert!(!remembers(&nodes[2], CANARY), "a node without a gateway has it in memory");
     let mut holding = Vec::new();
-    holders(room.directory.path(), &mut holding);
+    holders(sandbox.directory.path(), &mut holding);
     assert!(holding.is_empty(), "it is on the disk: {holding:?}");
 }
 

@@ -6,12 +6,12 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use crate::room::{Node, Room};
+use crate::sandbox::{Node, Sandbox};
 
-/// A node whose CDI files define two devices, with `said` in its configuration.
-fn node<'room>(room: &'room Room, said: &str) -> Node<'room> {
-    let mut node = room.machine("n1");
-    let directory = room.path("cdi");
+/// A node whose CDI files define two devices, with `output` in its configuration.
+fn node<'room>(sandbox: &'room Sandbox, output: &str) -> Node<'room> {
+    let mut node = sandbox.machine("n1");
+    let directory = sandbox.path("cdi");
     fs::create_dir(&directory).expect("a directory");
     let device = |name: &str| {
         serde_json::json!({
@@ -29,7 +29,7 @@ fn node<'room>(room: &'room Room, said: &str) -> Node<'room> {
         "devices": [device("a"), device("b")],
     });
     fs::write(directory.join("things.json"), file.to_string()).expect("a file");
-    let text = format!("{said}\ncdi-spec-dirs = [{directory:?}]\n");
+    let text = format!("{output}\ncdi-spec-dirs = [{directory:?}]\n");
     fs::write(node.config(), text).expect("a file");
     node.start();
     node.init("127.0.0.1").done();
@@ -65,9 +65,9 @@ fn has(pid: i32, name: &str, other: &str) {
 }
 
 fn devices_are_given_by_name_and_by_number(node: &Node<'_>) {
-    let shown = node.rswarm(&["node", "inspect", "--pretty", "self"]).done();
+    let rendered = node.rswarm(&["node", "inspect", "--pretty", "self"]).done();
     for line in ["Device:\t\texample.com/thing=a", "Generic:\t\texample.com/thing=b"] {
-        assert!(shown.contains(line), "{shown}");
+        assert!(rendered.contains(line), "{rendered}");
     }
     create(node, "named", &["--device", "example.com/thing=b"]);
     has(process(node, "named.1"), "b", "a");
@@ -85,28 +85,28 @@ fn devices_are_given_by_name_and_by_number(node: &Node<'_>) {
     assert_ne!(given[0], given[1]);
     let create =
         ["service", "create", "-q", "--timeout", "2s", "--name", "none", "--device", "example.com/thing=c"];
-    let words =
+    let message =
         ["there is no device example.com/thing=c on 1 node", "has example.com/thing=a, example.com/thing=b"];
-    node.rswarm(&[&create[..], &["rswarm/demo"]].concat()).refused(6, &words);
+    node.rswarm(&[&create[..], &["rswarm/demo"]].concat()).rejected(6, &message);
     node.rswarm(&["service", "create", "--device", "thing=c", "rswarm/demo"])
-        .refused(1, &["neither an absolute path nor a CDI name such as vendor.com/class=name"]);
+        .rejected(1, &["neither an absolute path nor a CDI name such as vendor.com/class=name"]);
 }
 
 #[test]
 fn a_device_goes_from_a_file_to_a_program() {
-    let Some(room) = Room::open() else { return };
-    devices_are_given_by_name_and_by_number(&node(&room, ""));
+    let Some(sandbox) = Sandbox::open() else { return };
+    devices_are_given_by_name_and_by_number(&node(&sandbox, ""));
 }
 
 #[test]
 fn a_device_goes_to_a_program_with_another_runtime_too() {
-    let Some(room) = Room::open() else { return };
+    let Some(sandbox) = Sandbox::open() else { return };
     let path = std::env::var_os("PATH").unwrap_or_default();
     let Some(runc) = std::env::split_paths(&path).map(|at| at.join("runc")).find(|at| at.is_file()) else {
         eprintln!("skipped: runc is not installed");
         return;
     };
-    let node = node(&room, &format!("runtime = {runc:?}"));
+    let node = node(&sandbox, &format!("runtime = {runc:?}"));
     devices_are_given_by_name_and_by_number(&node);
     let pid = process(&node, "named.1");
     let records = node.state.parent().expect("a directory");
@@ -130,12 +130,15 @@ fn find(directory: &Path, end: &str) -> usize {
 
 #[test]
 fn a_daemon_without_its_runtime_says_so_and_ends() {
-    let Some(room) = Room::open() else { return };
-    let node = room.machine("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.machine("n1");
     let mut command = node.daemon_command();
     command.args(["--runtime", "/no/such/runc"]);
-    let output = room.netns.run(|| command.output()).expect("the namespace").expect("the binary runs");
-    let said = String::from_utf8_lossy(&output.stderr);
+    let output = sandbox.netns.run(|| command.output()).expect("the namespace").expect("the binary runs");
+    let message = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success());
-    assert!(said.contains("the container runtime /no/such/runc cannot be used: no such file"), "{said}");
+    assert!(
+        message.contains("the container runtime /no/such/runc cannot be used: no such file"),
+        "{message}"
+    );
 }

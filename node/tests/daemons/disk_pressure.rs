@@ -2,7 +2,7 @@
 
 use crate::image_kit::registry::Registry;
 use crate::image_kit::{Layer, docker_archive};
-use crate::room::{Node, Room};
+use crate::sandbox::{Node, Sandbox};
 use nix::mount::{MsFlags, mount};
 use std::fs;
 
@@ -21,9 +21,9 @@ fn join_with_small_disk<'a>(manager: &Node<'_>, mut worker: Node<'a>) -> Node<'a
 
 #[test]
 fn a_filling_disk_loses_unused_images_and_then_receives_no_tasks() {
-    let Some(room) = Room::open() else { return };
-    let registry = room.netns.run(Registry::start).expect("the namespace is there");
-    let (manager, worker) = (room.manager("n1"), room.machine("n2"));
+    let Some(sandbox) = Sandbox::open() else { return };
+    let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
+    let (manager, worker) = (sandbox.manager("n1"), sandbox.machine("n2"));
     let worker = join_with_small_disk(&manager, worker);
     let there = format!("node.id=={}", worker.node_id());
     let create = |name: &str, image: &str| {
@@ -45,7 +45,7 @@ fn a_filling_disk_loses_unused_images_and_then_receives_no_tasks() {
         manager.rswarm(&["service", "update", "-d", "--replicas", "0", "--image", image, "current"]).done();
     }
     manager.rswarm(&["service", "rm", "removed", "previous"]).done();
-    let archive = room.path("loaded.tar");
+    let archive = sandbox.path("loaded.tar");
     fs::write(&archive, docker_archive(&["loaded:1"], &[Layer::new().file("only", "copy").end()]))
         .expect("a file");
     worker.rswarm(&["image", "load", "--input", archive.to_str().expect("a path")]).done();
@@ -70,9 +70,9 @@ fn a_filling_disk_loses_unused_images_and_then_receives_no_tasks() {
 
 #[test]
 fn a_pull_that_runs_out_of_space_removes_old_revisions_or_is_reported() {
-    let Some(room) = Room::open() else { return };
-    let registry = room.netns.run(Registry::start).expect("the namespace is there");
-    let (manager, worker) = (room.manager("n1"), room.machine("n2"));
+    let Some(sandbox) = Sandbox::open() else { return };
+    let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
+    let (manager, worker) = (sandbox.manager("n1"), sandbox.machine("n2"));
     let worker = join_with_small_disk(&manager, worker);
     let there = format!("node.id=={}", worker.node_id());
     let offer = |tag: &str, mib: usize| {

@@ -4,7 +4,7 @@ mod fidelity;
 mod shepherd;
 mod tls;
 
-use crate::room::{Node, Room, TIMEOUT, cluster};
+use crate::sandbox::{Node, Sandbox, TIMEOUT, cluster};
 use serde_json::{Value as Json, json};
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -27,12 +27,12 @@ fn answer(node: &Node<'_>, method: &str, path: &str, body: &Json) -> (u16, Vec<u
     // In this version of HTTP, an answer ends with its connection.
     let request = format!("{method} {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     stream.write_all(request.as_bytes()).expect("it reads");
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).expect("it answers");
-    let end = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n").expect("a head") + 4;
-    let head = String::from_utf8_lossy(&answer[..end]).into_owned();
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).expect("it answers");
+    let end = response.windows(4).position(|bytes| bytes == b"\r\n\r\n").expect("a head") + 4;
+    let head = String::from_utf8_lossy(&response[..end]).into_owned();
     let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
-    (status, answer.split_off(end))
+    (status, response.split_off(end))
 }
 
 /// The JSON of an answer to a request that must succeed.
@@ -50,12 +50,12 @@ fn get(node: &Node<'_>, path: &str) -> Json {
 }
 
 #[track_caller]
-fn refused(node: &Node<'_>, method: &str, path: &str, body: &Json, expected: u16, words: &str) {
+fn rejected(node: &Node<'_>, method: &str, path: &str, body: &Json, expected: u16, detail: &str) {
     let (status, text) = answer(node, method, path, body);
     let text = String::from_utf8_lossy(&text);
     assert_eq!(status, expected, "{method} {path}: {text}");
     let json: Json = serde_json::from_str(&text).expect("it is JSON");
-    assert!(json["message"].as_str().is_some_and(|message| message.contains(words)), "{text}");
+    assert!(json["message"].as_str().is_some_and(|message| message.contains(detail)), "{text}");
 }
 
 /// Filters as a part of an address.
@@ -65,11 +65,11 @@ fn filters(json: &Json) -> String {
 
 #[test]
 fn a_daemon_leaves_a_socket_alone_at_which_another_program_answers() {
-    let Some(room) = Room::open() else { return };
-    let mut node = room.daemon("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut node = sandbox.daemon("n1");
     node.until("Docker's clients can connect", |node| UnixStream::connect(socket(node)).is_ok());
     let mut second = node.daemon_command();
-    let second = room.netns.run(|| second.output()).expect("the namespace is there");
+    let second = sandbox.netns.run(|| second.output()).expect("the namespace is there");
     assert!(!second.expect("the binary runs").status.success(), "both use the same directories");
     assert!(UnixStream::connect(socket(&node)).is_ok(), "the first daemon has lost its socket");
 
@@ -84,8 +84,8 @@ fn a_daemon_leaves_a_socket_alone_at_which_another_program_answers() {
 
 #[test]
 fn a_service_is_created_changed_and_removed() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let node = &nodes[0];
     let spec = json!({
         "Name": "web",
@@ -95,7 +95,7 @@ fn a_service_is_created_changed_and_removed() {
     });
     let created = done(node, "POST", "/v1.41/services/create", &spec);
     let id = created["ID"].as_str().expect("an id").to_owned();
-    refused(node, "POST", "/services/create", &spec, 409, "web");
+    rejected(node, "POST", "/services/create", &spec, 409, "web");
 
     let label = filters(&json!({ "label": { "tier=front": true } }));
     let listed = get(node, &format!("/v1.41/services?status=true&filters={label}"));
@@ -118,7 +118,7 @@ fn a_service_is_created_changed_and_removed() {
     let update = format!("/services/{id}/update?version={}", service["Version"]["Index"]);
     service["Spec"]["Labels"]["tier"] = json!("back");
     done(node, "POST", &update, &service["Spec"]);
-    refused(node, "POST", &update, &service["Spec"], 500, "update out of sequence");
+    rejected(node, "POST", &update, &service["Spec"], 500, "update out of sequence");
     let service = get(node, "/services/web");
     assert_eq!(service["Spec"]["Labels"]["tier"], "back");
     assert_eq!(service["PreviousSpec"]["Labels"]["tier"], "front");
@@ -134,13 +134,13 @@ fn a_service_is_created_changed_and_removed() {
     assert_eq!(get(node, "/services/web")["Spec"]["Labels"]["tier"], "front");
 
     done(node, "DELETE", "/services/web", &Json::Null);
-    refused(node, "GET", "/services/web", &Json::Null, 404, "web");
+    rejected(node, "GET", "/services/web", &Json::Null, 404, "web");
 }
 
 #[test]
 fn output_comes_in_frames_that_name_their_task() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let node = &nodes[0];
     let spec = json!({ "Name": "web", "TaskTemplate": { "ContainerSpec": { "Image": "rswarm/demo" } } });
     done(node, "POST", "/services/create", &spec);
@@ -156,13 +156,13 @@ fn output_comes_in_frames_that_name_their_task() {
     let id = tasks[0]["ID"].as_str().expect("an id");
     assert!(has(&output, &format!(",com.docker.swarm.task.id={id} ")), "{output:?}");
     assert!(has(&read(&format!("/tasks/{id}/logs?stdout=1&stderr=1")), "HTTP on port"));
-    refused(node, "GET", "/services/web/logs", &Json::Null, 400, "at least one stream");
+    rejected(node, "GET", "/services/web/logs", &Json::Null, 400, "at least one stream");
 }
 
 #[test]
 fn other_objects_are_created_and_removed() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let node = &nodes[0];
     let config = |data: &str| json!({ "Name": "site", "Labels": {}, "Data": data });
     done(node, "POST", "/configs/create", &config("b25l"));
@@ -189,24 +189,24 @@ fn other_objects_are_created_and_removed() {
     done(node, "POST", "/services/create", &spec);
     assert_eq!(get(node, "/services/web")["Spec"]["TaskTemplate"]["Networks"][0]["Target"], id);
     assert_eq!(done(node, "POST", "/networks/prune", &Json::Null)["NetworksDeleted"], json!([]));
-    refused(node, "DELETE", "/configs/site", &Json::Null, 400, "web");
+    rejected(node, "DELETE", "/configs/site", &Json::Null, 400, "web");
     done(node, "DELETE", "/services/web", &Json::Null);
     for path in ["/configs/site", "/secrets/key", "/networks/back"] {
         done(node, "DELETE", path, &Json::Null);
-        refused(node, "GET", path, &Json::Null, 404, "");
+        rejected(node, "GET", path, &Json::Null, 404, "");
     }
 
     let volume = done(node, "POST", "/volumes/create", &json!({ "Name": "data", "Labels": { "a": "b" } }));
     assert_eq!(volume, get(node, "/volumes/data"));
     assert_eq!(get(node, "/volumes")["Volumes"], json!([volume]));
     done(node, "DELETE", "/volumes/data", &Json::Null);
-    refused(node, "DELETE", "/volumes/data", &Json::Null, 404, "data");
+    rejected(node, "DELETE", "/volumes/data", &Json::Null, 404, "data");
 }
 
 #[test]
 fn images_that_no_registry_has_are_found_on_managers() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 2, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 2, 0);
     // No registry listens at this address.
     let name = "127.0.0.1:9/box";
     done(&nodes[1], "POST", &format!("/images/rswarm/demo/tag?repo={name}&tag=1"), &Json::Null);
@@ -217,13 +217,13 @@ fn images_that_no_registry_has_are_found_on_managers() {
     let found = digest(&nodes[0], &format!("{name}:1"));
     assert!(found.is_some_and(|digest| digest.starts_with("sha256:")));
     assert_eq!(digest(&nodes[0], "rswarm/demo").as_deref(), Some(""), "each node has its own");
-    refused(&nodes[0], "GET", &format!("/distribution/{name}:2/json"), &Json::Null, 404, "127.0.0.1:9");
+    rejected(&nodes[0], "GET", &format!("/distribution/{name}:2/json"), &Json::Null, 404, "127.0.0.1:9");
 }
 
 #[test]
 fn the_platforms_that_a_client_names_with_a_digest_are_kept() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let node = &nodes[0];
     // No registry listens at this address.
     let image = |digit: &str| format!("127.0.0.1:9/box:1@sha256:{}", digit.repeat(64));
@@ -251,8 +251,8 @@ fn the_platforms_that_a_client_names_with_a_digest_are_kept() {
 
 #[test]
 fn a_worker_shows_the_cluster_without_secrets_and_refuses_changes() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 1);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 1);
     let (manager, worker) = (&nodes[0], &nodes[1]);
     let env = ["DB_PASSWORD=hunter2", "COLOR=blue"];
     let spec = json!({
@@ -274,16 +274,16 @@ fn a_worker_shows_the_cluster_without_secrets_and_refuses_changes() {
     done(manager, "POST", &update, &service["Spec"]);
     assert_eq!(seen(manager), json!(env), "a hidden value that is written back stays as it is");
 
-    let words = "This node is not a swarm manager. This node is a worker";
-    refused(worker, "POST", "/services/create", &spec, 503, words);
-    refused(worker, "DELETE", "/services/web", &Json::Null, 503, "127.0.0.1:2377");
-    refused(worker, "GET", "/swarm", &Json::Null, 503, words);
+    let message = "This node is not a swarm manager. This node is a worker";
+    rejected(worker, "POST", "/services/create", &spec, 503, message);
+    rejected(worker, "DELETE", "/services/web", &Json::Null, 503, "127.0.0.1:2377");
+    rejected(worker, "GET", "/swarm", &Json::Null, 503, message);
 }
 
 #[test]
 fn a_worker_reads_the_logs_of_its_own_tasks_and_the_events_of_the_cluster() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 1);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 1);
     let (manager, worker) = (&nodes[0], &nodes[1]);
     let spec = json!({
         "Name": "web",
@@ -315,13 +315,14 @@ fn a_worker_reads_the_logs_of_its_own_tasks_and_the_events_of_the_cluster() {
     assert!(matches!(of_other[..], [note] if note.contains(&other) && note.contains("omitted")), "{output}");
     assert!(read(&format!("/tasks/{own}/logs")).contains("HTTP on port"));
     let refusal = format!("/tasks/{other}/logs?stdout=1");
-    refused(worker, "GET", &refusal, &Json::Null, 403, "a worker can only read the logs of its own tasks");
+    rejected(worker, "GET", &refusal, &Json::Null, 403, "a worker can only read the logs of its own tasks");
 
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("a time after 1970").as_secs();
     let wanted = filters(&json!({ "type": ["service"], "event": ["create"] }));
     let path = format!("/events?since=1&until={}&filters={wanted}", now + 1);
-    let told: Json = serde_json::from_slice(&answer(worker, "GET", &path, &Json::Null).1).expect("one event");
-    assert_eq!(told["Actor"]["Attributes"]["name"], "web");
+    let report: Json =
+        serde_json::from_slice(&answer(worker, "GET", &path, &Json::Null).1).expect("one event");
+    assert_eq!(report["Actor"]["Attributes"]["name"], "web");
 }
 
 /// A node for the docker command; nothing if that is not installed.
@@ -344,7 +345,7 @@ impl Docker<'_, '_> {
         let mut command = Command::new("docker");
         command.arg("--host").arg(format!("unix://{}", socket(node).display())).args(words);
         // The settings of the user who runs the test have no influence.
-        command.env("DOCKER_CONFIG", node.room.path("docker"));
+        command.env("DOCKER_CONFIG", node.sandbox.path("docker"));
         command.env_remove("DOCKER_CONTEXT").env_remove("DOCKER_HOST");
         let output = command.output().expect("it runs");
         assert!(output.status.success(), "docker {words:?}: {output:?}");
@@ -354,8 +355,8 @@ impl Docker<'_, '_> {
 
 #[test]
 fn the_docker_command_runs_services() {
-    let Some(room) = Room::open().filter(|_| Docker::is_installed()) else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open().filter(|_| Docker::is_installed()) else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let docker = Docker(&nodes[0]);
     // Both commands wait until the tasks are stable.
     docker.run(&["service", "create", "--name", "web", "--update-monitor", "1s", "rswarm/demo"]);
@@ -374,10 +375,10 @@ fn the_docker_command_runs_services() {
 
 #[test]
 fn the_docker_command_deploys_a_stack_again_after_a_file_has_changed() {
-    let Some(room) = Room::open().filter(|_| Docker::is_installed()) else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open().filter(|_| Docker::is_installed()) else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let docker = Docker(&nodes[0]);
-    let (file, site) = (room.path("compose.yaml"), room.path("site.conf"));
+    let (file, site) = (sandbox.path("compose.yaml"), sandbox.path("site.conf"));
     let text = "
 version: '3.8'
 services:

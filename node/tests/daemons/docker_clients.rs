@@ -6,7 +6,7 @@ mod dozzle;
 mod portainer;
 mod swarm_cronjob;
 
-use crate::room::{Node, TIMEOUT};
+use crate::sandbox::{Node, TIMEOUT};
 use bollard::errors::Error;
 use bollard::models::{ObjectVersion, ServiceSpec, Task, TaskState};
 use bollard::query_parameters::ListTasksOptions;
@@ -29,11 +29,11 @@ fn with_client(node: &Node<'_>, act: impl AsyncFnOnce(Docker)) {
 }
 
 /// Asks until there is an answer.
-async fn until<T>(what: &str, ask: impl AsyncFn() -> Option<T>) -> T {
+async fn until<T>(what: &str, request: impl AsyncFn() -> Option<T>) -> T {
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Some(answer) = ask().await {
-            return answer;
+        if let Some(response) = request().await {
+            return response;
         }
         assert!(Instant::now() < deadline, "not so in time: {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -41,10 +41,10 @@ async fn until<T>(what: &str, ask: impl AsyncFn() -> Option<T>) -> T {
 }
 
 /// The answer to a change; nothing if the object has changed since it was read.
-fn accepted<T>(answer: Result<T, Error>) -> Option<T> {
-    match answer {
+fn accepted<T>(response: Result<T, Error>) -> Option<T> {
+    match response {
         Err(error) if error.to_string().contains("update out of sequence") => None,
-        answer => Some(answer.expect("the change is possible")),
+        response => Some(response.expect("the change is possible")),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The socket at which a container finds Docker's API, on a worker. The tests are its programs: they connect to it
 //! through the container's root directory.
 
-use crate::room::{Node, Room, TIMEOUT, cluster};
+use crate::sandbox::{Node, Sandbox, TIMEOUT, cluster};
 use serde_json::{Value as Json, json};
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 /// The root of the only container that runs on a node, as this machine sees it.
 fn root(node: &Node<'_>) -> Option<PathBuf> {
-    let containers = fs::read_dir(node.room.path(&node.name).join("containers")).ok()?;
+    let containers = fs::read_dir(node.sandbox.path(&node.name).join("containers")).ok()?;
     let roots = containers.flatten().filter_map(|entry| {
         let state = fs::read(entry.path().join("state.json")).ok()?;
         let state: Json = serde_json::from_slice(&state).ok()?;
@@ -28,9 +28,9 @@ fn answer(node: &Node<'_>, method: &str, path: &str, body: &Json) -> Option<(u16
     // In this version of HTTP, an answer ends with its connection.
     let request = format!("{method} {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     stream.write_all(request.as_bytes()).ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    let (head, body) = answer.split_once("\r\n\r\n")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).ok()?;
+    let (head, body) = response.split_once("\r\n\r\n")?;
     Some((head.split(' ').nth(1)?.parse().ok()?, serde_json::from_str(body).unwrap_or_default()))
 }
 
@@ -43,8 +43,8 @@ fn services(node: &Node<'_>) -> Option<Vec<String>> {
 
 #[test]
 fn a_container_on_a_worker_sees_the_cluster_and_changes_it_only_as_admin() {
-    let Some(room) = Room::open() else { return };
-    let mut nodes = cluster(&room, 1, 1);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut nodes = cluster(&sandbox, 1, 1);
     let on_worker = format!("node.id=={}", nodes[1].node_id());
     let mount = "type=bind,src=/var/run/docker.sock,dst=/run/docker.sock";
     let create =
@@ -63,8 +63,8 @@ fn a_container_on_a_worker_sees_the_cluster_and_changes_it_only_as_admin() {
     assert_eq!(own.map(|(status, _)| status), Some(200), "a container finds itself by its hostname");
     let other = json!({ "Name": "other", "TaskTemplate": { "ContainerSpec": { "Image": "rswarm/demo" } } });
     let (status, refusal) = answer(&nodes[1], "POST", "/services/create", &other).expect("an answer");
-    let words = refusal["message"].as_str().unwrap_or_default();
-    assert!(status == 403 && words.contains("rswarm.api=admin"), "{status} {refusal}");
+    let message = refusal["message"].as_str().unwrap_or_default();
+    assert!(status == 403 && message.contains("rswarm.api=admin"), "{status} {refusal}");
 
     let before = root(&nodes[1]);
     nodes[1].stop();
@@ -80,14 +80,14 @@ fn a_container_on_a_worker_sees_the_cluster_and_changes_it_only_as_admin() {
     nodes[1].until("an admin creates a service", creates);
     nodes[0].rswarm(&["service", "rm", "watcher", "other"]).done();
     nodes[1].until("the socket has left with its container", |node| {
-        !node.room.path(&node.name).join("containers/.memory").exists()
+        !node.sandbox.path(&node.name).join("containers/.memory").exists()
     });
 }
 
 #[test]
 fn a_read_only_mount_of_the_real_socket_is_a_viewer_that_sees_no_passwords() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let node = &nodes[0];
     let share =
         ["--opt", "type=cifs", "--opt", "device=//127.0.0.1/team", "--opt", "o=username=u,password=hunter2"];

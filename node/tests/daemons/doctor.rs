@@ -1,39 +1,39 @@
 //! `rswarm doctor`, and the problems of machines in `rswarm status`.
 
-use crate::room::{Room, cluster};
+use crate::sandbox::{Sandbox, cluster};
 use std::fs::{self, File};
 use std::io::Read as _;
 use std::net::TcpListener;
 
-fn occupy(room: &Room, addr: &str) -> TcpListener {
-    room.netns.run(|| TcpListener::bind(addr)).expect("the namespace is there").expect("a free port")
+fn occupy(sandbox: &Sandbox, addr: &str) -> TcpListener {
+    sandbox.netns.run(|| TcpListener::bind(addr)).expect("the namespace is there").expect("a free port")
 }
 
 #[test]
 fn a_machine_without_a_daemon_is_checked() {
-    let Some(room) = Room::open() else { return };
-    let machine = room.machine("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let machine = sandbox.machine("n1");
     let doctor = || machine.rswarm(&["doctor", "--egress-target", "192.0.2.1:443"]);
     let healthy = doctor().done();
     for line in ["ok       kernel", "ok       cgroups", "ok       clock", "ok       ports", "warning  egress"]
     {
         assert!(healthy.contains(line), "{line}: {healthy}");
     }
-    let _other_program = occupy(&room, "0.0.0.0:2377");
+    let _other_program = occupy(&sandbox, "0.0.0.0:2377");
     let failed = doctor();
     assert!(
         failed.code == 1 && failed.out.contains("failed   ports") && failed.out.contains("fix: "),
         "{failed}"
     );
-    machine.rswarm(&["doctor", "--egress-target", "nowhere"]).refused(1, &["HOST:PORT"]);
+    machine.rswarm(&["doctor", "--egress-target", "nowhere"]).rejected(1, &["HOST:PORT"]);
 }
 
 #[test]
 fn ports_that_another_program_holds_appear_in_the_status_until_they_are_free() {
-    let Some(room) = Room::open() else { return };
-    let node = room.manager("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
     node.rswarm(&["status", "--check"]).done();
-    let others = [occupy(&room, "127.0.0.53:8093"), occupy(&room, "127.0.0.1:80")];
+    let others = [occupy(&sandbox, "127.0.0.53:8093"), occupy(&sandbox, "127.0.0.1:80")];
     let created = node.rswarm(&[
         "service",
         "create",
@@ -63,9 +63,9 @@ fn ports_that_another_program_holds_appear_in_the_status_until_they_are_free() {
 
 #[test]
 fn a_wrong_clock_of_a_worker_appears_on_the_manager() {
-    let Some(room) = Room::open() else { return };
-    let (manager, mut worker) = (room.manager("n1"), room.machine("n2"));
-    let clock = room.path("clock");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let (manager, mut worker) = (sandbox.manager("n1"), sandbox.machine("n2"));
+    let clock = sandbox.path("clock");
     fs::write(&clock, (-3 * 3_600_000).to_string()).expect("a file");
     worker.start_with(|daemon| daemon.env("RSWARM_LAB_CLOCK", &clock));
     worker.join(&manager.token("worker"), "127.0.0.1:2377", "127.0.0.2").done();
@@ -78,8 +78,8 @@ fn a_wrong_clock_of_a_worker_appears_on_the_manager() {
 
 #[test]
 fn an_obsolete_key_is_accepted_with_a_warning() {
-    let Some(room) = Room::open() else { return };
-    let mut node = room.machine("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut node = sandbox.machine("n1");
     fs::write(node.config(), "trunk-port = 2378\n").expect("a file");
     node.start();
     let init = node.init("127.0.0.1");
@@ -89,12 +89,12 @@ fn an_obsolete_key_is_accepted_with_a_warning() {
 
 #[test]
 fn the_support_archive_has_the_status_and_no_secrets() {
-    let Some(room) = Room::open() else { return };
-    let node = &cluster(&room, 1, 0)[0];
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = &cluster(&sandbox, 1, 0)[0];
     node.rswarm(&["service", "create", "-q", "--name", "web", "-e", "DSN=hunter2", "rswarm/demo"]).done();
     let token = node.token("manager");
     fs::write(node.state.join("daemon.log"), format!("a marker, and {token}\n")).expect("a file");
-    let path = room.path("support.tar.gz");
+    let path = sandbox.path("support.tar.gz");
     node.rswarm(&["doctor", "--bundle", path.to_str().expect("a path")]).done();
     let mut bytes = Vec::new();
     flate2::read::GzDecoder::new(File::open(&path).expect("an archive"))

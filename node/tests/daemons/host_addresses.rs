@@ -1,13 +1,13 @@
 //! Nodes on machines with a private network, behind NAT, and with IPv6.
 
-use crate::room::{Node, Room, TIMEOUT};
+use crate::sandbox::{Node, Sandbox, TIMEOUT};
 use rswarm_netoverlay::device::link::Links;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 /// Gives the machine an interface with this address, and so a route to its subnet.
-fn add_network(room: &Room, name: &str, address: &str, prefix: u8) {
-    room.inside(async |netns| {
+fn add_network(sandbox: &Sandbox, name: &str, address: &str, prefix: u8) {
+    sandbox.inside(async |netns| {
         let links = Links::open(netns).expect("the links");
         links.ensure_bridge(name).await.expect("an interface");
         links.set_up(name).await.expect("it comes up");
@@ -20,7 +20,7 @@ fn subnet(node: &Node<'_>, network: &str) -> String {
     node.rswarm(&["network", "inspect", "--format", format, network]).done().trim().to_owned()
 }
 
-fn get(room: &Room, addr: &str) -> String {
+fn get(sandbox: &Sandbox, addr: &str) -> String {
     let get = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect(addr)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
@@ -28,22 +28,22 @@ fn get(room: &Room, addr: &str) -> String {
         let mut response = String::new();
         stream.read_to_string(&mut response).map(|_| response)
     };
-    room.netns.run(get).expect("the namespace is there").unwrap_or_default()
+    sandbox.netns.run(get).expect("the namespace is there").unwrap_or_default()
 }
 
 #[test]
 fn networks_avoid_the_hosts_routes_and_the_default_network_can_move() {
-    let Some(room) = Room::open() else { return };
-    add_network(&room, "private", "10.0.0.2", 16);
-    let node = room.daemon("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    add_network(&sandbox, "private", "10.0.0.2", 16);
+    let node = sandbox.daemon("n1");
     let init = |pool| node.rswarm(&["init", "--listen-addr", "127.0.0.1:2377", "--default-addr-pool", pool]);
-    init("10.0.128.0/20").refused(1, &["route 10.0.0.0/16"]);
+    init("10.0.128.0/20").rejected(1, &["route 10.0.0.0/16"]);
     init("10.0.0.0/8").done();
     node.rswarm(&["network", "create", "backend"]).done();
     assert_eq!([subnet(&node, "default"), subnet(&node, "backend")], ["10.1.0.0/16", "10.2.0.0/24"]);
     node.rswarm(&["status", "--check"]).done();
 
-    add_network(&room, "vpn", "10.1.7.2", 24);
+    add_network(&sandbox, "vpn", "10.1.7.2", 24);
     let doctor = node.rswarm(&["doctor"]);
     assert!(doctor.code == 1 && doctor.out.contains("overlaps the route 10.1.7.0/24"), "{doctor}");
     node.until("status reports the overlap", |node| {
@@ -55,7 +55,7 @@ fn networks_avoid_the_hosts_routes_and_the_default_network_can_move() {
     node.rswarm(&["status", "--check"]).done();
 
     node.rswarm(&["service", "create", "-q", "--name", "web", "-p", "8080:80", "rswarm/demo"]).done();
-    assert!(get(&room, "127.0.0.1:8080").starts_with("HTTP/1.1 200"));
+    assert!(get(&sandbox, "127.0.0.1:8080").starts_with("HTTP/1.1 200"));
     let updated = node.rswarm(&[
         "update",
         "--default-addr-pool",
@@ -70,11 +70,11 @@ fn networks_avoid_the_hosts_routes_and_the_default_network_can_move() {
 
 #[test]
 fn a_node_behind_nat_runs_tasks_and_survives_a_restart() {
-    let Some(room) = Room::open() else { return };
-    let mut node = room.daemon("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut node = sandbox.daemon("n1");
     node.rswarm(&["init", "--advertise-addr", "203.0.113.9"]).done();
     node.rswarm(&["service", "create", "-q", "--name", "web", "-p", "8080:80", "rswarm/demo"]).done();
-    assert!(get(&room, "127.0.0.1:8080").starts_with("HTTP/1.1 200"));
+    assert!(get(&sandbox, "127.0.0.1:8080").starts_with("HTTP/1.1 200"));
     node.stop();
     node.start();
     node.rswarm(&["service", "scale", "-q", "web=2"]).done();
@@ -84,15 +84,15 @@ fn a_node_behind_nat_runs_tasks_and_survives_a_restart() {
 
 #[test]
 fn nodes_advertise_ipv6_and_serve_clients_of_both_families() {
-    let Some(room) = Room::open() else { return };
-    let (manager, worker) = (room.daemon("n1"), room.daemon("n2"));
-    manager.rswarm(&["init", "--advertise-addr", "::1", "--listen-addr", "127.0.0.1"]).refused(1, &["IPv6"]);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let (manager, worker) = (sandbox.daemon("n1"), sandbox.daemon("n2"));
+    manager.rswarm(&["init", "--advertise-addr", "::1", "--listen-addr", "127.0.0.1"]).rejected(1, &["IPv6"]);
     manager.rswarm(&["init", "--advertise-addr", "::1"]).done();
     let create =
         ["service", "create", "-q", "--name", "web", "-p", "8080:80", "--http", "a.test", "rswarm/demo"];
     manager.rswarm(&create).done();
     for addr in ["127.0.0.1:80", "[::1]:80", "127.0.0.1:8080", "[::1]:8080"] {
-        manager.until(addr, |_| get(&room, addr).starts_with("HTTP/1.1 200"));
+        manager.until(addr, |_| get(&sandbox, addr).starts_with("HTTP/1.1 200"));
     }
     manager.rswarm(&["service", "rm", "web"]).done();
     worker

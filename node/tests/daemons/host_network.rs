@@ -1,34 +1,34 @@
 //! Containers on their node's own network: a real daemon in a network of the test's own.
 
-use crate::room::Room;
+use crate::sandbox::Sandbox;
 
 /// The answer of a web server on port 80 of the room's loopback device; empty if nothing listens there.
-fn answer(room: &Room) -> String {
-    room.exchange(80, "GET /", "x")
+fn answer(sandbox: &Sandbox) -> String {
+    sandbox.exchange(80, "GET /", "x")
 }
 
 #[test]
 fn an_agent_on_every_nodes_own_network_opens_its_ports_on_the_node() {
-    let Some(room) = Room::open() else { return };
-    let mut node = room.manager("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut node = sandbox.manager("n1");
     let create = ["service", "create", "--mode", "global", "--network", "host", "--name", "agent"];
     node.rswarm(&[&create[..], &["--publish", "80", "rswarm/demo"]].concat())
-        .refused(1, &["network host: port 80 cannot be published"]);
+        .rejected(1, &["network host: port 80 cannot be published"]);
     let port = "published=80,target=80,mode=host";
     let created = node.rswarm(&[&create[..], &["--publish", port, "rswarm/demo"]].concat());
     assert!(created.err.contains("the container listens directly on the node"), "{created}");
     created.done();
-    node.until("the agent answers on its node", |_| answer(&room).starts_with("HTTP/1.1 200"));
-    let shown = node.rswarm(&["service", "inspect", "--pretty", "agent"]).done();
-    assert!(shown.lines().any(|line| line == "Networks:\thost"), "{shown}");
+    node.until("the agent answers on its node", |_| answer(&sandbox).starts_with("HTTP/1.1 200"));
+    let rendered = node.rswarm(&["service", "inspect", "--pretty", "agent"]).done();
+    assert!(rendered.lines().any(|line| line == "Networks:\thost"), "{rendered}");
 
     // A restarted daemon finds the container as it is.
     node.stop();
     node.start();
-    assert!(answer(&room).starts_with("HTTP/1.1 200"));
+    assert!(answer(&sandbox).starts_with("HTTP/1.1 200"));
 
     let moved = ["--network-rm", "host", "--network-add", "default", "--publish-rm", "80", "agent"];
     node.rswarm(&[&["service", "update", "-q", "--update-monitor", "1s"], &moved[..]].concat()).done();
-    node.until("nothing is left on the node's network", |_| answer(&room).is_empty());
+    node.until("nothing is left on the node's network", |_| answer(&sandbox).is_empty());
     node.rswarm(&["service", "rm", "agent"]).done();
 }

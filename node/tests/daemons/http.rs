@@ -3,71 +3,71 @@
 mod cases;
 mod protection;
 
-use crate::room::{self, Node, Room};
+use crate::sandbox::{self, Node, Sandbox};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 /// The first line of the answer to a request.
-fn ask(room: &Room, host: &str) -> String {
-    room.exchange(80, "GET /", host).lines().next().unwrap_or_default().to_owned()
+fn ask(sandbox: &Sandbox, host: &str) -> String {
+    sandbox.exchange(80, "GET /", host).lines().next().unwrap_or_default().to_owned()
 }
 
 /// Begins a cluster whose service `web` answers at `a.test`.
-fn serve(room: &Room, node: &Node<'_>) {
+fn serve(sandbox: &Sandbox, node: &Node<'_>) {
     node.init("127.0.0.1").done();
     node.rswarm(&["service", "create", "-q", "--name", "web", "--http", "a.test", "rswarm/demo"]).done();
-    node.until("the service answers", |_| ask(room, "a.test") == "HTTP/1.1 200 OK");
+    node.until("the service answers", |_| ask(sandbox, "a.test") == "HTTP/1.1 200 OK");
 }
 
 #[test]
 fn a_service_answers_at_its_route_and_the_gateway_outlives_the_daemon() {
-    let Some(room) = Room::open() else { return };
-    let mut node = room.manager("n1");
-    assert_eq!(ask(&room, "a.test"), "", "without a route, port 80 is free");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut node = sandbox.manager("n1");
+    assert_eq!(ask(&sandbox, "a.test"), "", "without a route, port 80 is free");
     node.rswarm(&["service", "create", "-q", "--name", "web", "--http", "a.test", "rswarm/demo"]).done();
-    node.until("the service answers", |_| ask(&room, "a.test") == "HTTP/1.1 200 OK");
-    assert_eq!(ask(&room, "b.test"), "HTTP/1.1 404 Not Found");
+    node.until("the service answers", |_| ask(&sandbox, "a.test") == "HTTP/1.1 200 OK");
+    assert_eq!(ask(&sandbox, "b.test"), "HTTP/1.1 404 Not Found");
     node.rswarm(&["service", "create", "--name", "other", "--http", "A.test", "rswarm/demo"])
-        .refused(1, &["service web already serves a.test"]);
+        .rejected(1, &["service web already serves a.test"]);
     let why = node.rswarm(&["http", "why", "http://a.test/x"]).done();
     assert_eq!(why, "a.test routes to service web, port 80.\n");
 
     node.stop();
-    assert_eq!(ask(&room, "b.test"), "HTTP/1.1 404 Not Found", "the gateway is still there");
+    assert_eq!(ask(&sandbox, "b.test"), "HTTP/1.1 404 Not Found", "the gateway is still there");
     node.start();
-    node.until("the service answers again", |_| ask(&room, "a.test") == "HTTP/1.1 200 OK");
+    node.until("the service answers again", |_| ask(&sandbox, "a.test") == "HTTP/1.1 200 OK");
 
     node.rswarm(&["service", "rm", "web"]).done();
-    node.until("port 80 is free again", |_| ask(&room, "a.test").is_empty());
+    node.until("port 80 is free again", |_| ask(&sandbox, "a.test").is_empty());
 }
 
 #[test]
 fn labels_of_traefik_count_once_an_administrator_has_said_so() {
-    let Some(room) = Room::open() else { return };
-    let node = room.manager("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
     let rule = "traefik.http.routers.web.rule=Host(`a.test`)";
     let port = "traefik.http.services.web.loadbalancer.server.port=80";
     node.rswarm(&["service", "create", "-q", "--name", "web", "-l", rule, "-l", port, "rswarm/demo"]).done();
-    assert_eq!(ask(&room, "a.test"), "");
+    assert_eq!(ask(&sandbox, "a.test"), "");
     node.rswarm(&["http", "enable"]).done();
-    node.until("the service answers", |_| ask(&room, "a.test") == "HTTP/1.1 200 OK");
+    node.until("the service answers", |_| ask(&sandbox, "a.test") == "HTTP/1.1 200 OK");
     node.rswarm(&["http", "disable"]).done();
-    node.until("port 80 is free again", |_| ask(&room, "a.test").is_empty());
+    node.until("port 80 is free again", |_| ask(&sandbox, "a.test").is_empty());
 }
 
 #[test]
 fn an_update_costs_no_request() {
-    let Some(room) = Room::open() else { return };
-    let node = room.manager("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
     let create = ["service", "create", "-q", "--name", "web", "--replicas", "2", "--http", "a.test"];
     node.rswarm(&[&create[..], &["rswarm/demo"]].concat()).done();
-    node.until("the service answers", |_| ask(&room, "a.test") == "HTTP/1.1 200 OK");
+    node.until("the service answers", |_| ask(&sandbox, "a.test") == "HTTP/1.1 200 OK");
     let is_over = AtomicBool::new(false);
     let answers = std::thread::scope(|scope| {
         let client = || {
             let mut answers = Vec::new();
             while !is_over.load(Ordering::Relaxed) {
-                answers.push(ask(&room, "a.test"));
+                answers.push(ask(&sandbox, "a.test"));
             }
             answers
         };
@@ -77,19 +77,19 @@ fn an_update_costs_no_request() {
         updated.done();
         clients.map(|client| client.join().expect("it ends")).concat()
     });
-    let failed: Vec<&String> = answers.iter().filter(|answer| *answer != "HTTP/1.1 200 OK").collect();
+    let failed: Vec<&String> = answers.iter().filter(|response| *response != "HTTP/1.1 200 OK").collect();
     assert!(failed.is_empty() && answers.len() > 10, "{} of {}: {failed:?}", failed.len(), answers.len());
 }
 
 #[test]
 fn requests_are_counted_by_revision_and_written_down_on_request() {
-    let Some(room) = Room::open() else { return };
-    let node = room.daemon("n1");
-    serve(&room, &node);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.daemon("n1");
+    serve(&sandbox, &node);
     let set = node.rswarm(&["http", "update", "--trusted-add", "127.0.0.0/8", "--access-log"]).done();
     assert_eq!(set, "Trusted proxies: 127.0.0.0/8\nAccess log: on\n");
     node.until("the access log has a request", |node| {
-        ask(&room, "a.test");
+        ask(&sandbox, "a.test");
         node.log().contains("\"service\":\"web\"")
     });
     let format = "{{.Service}} {{.Revision}} {{.ErrorRate}}";
@@ -102,8 +102,8 @@ fn requests_are_counted_by_revision_and_written_down_on_request() {
 
 #[test]
 fn a_request_to_another_node_outlives_both_daemons() {
-    let Some(room) = Room::open() else { return };
-    let mut nodes = room::cluster(&room, 1, 1);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut nodes = sandbox::cluster(&sandbox, 1, 1);
     let back = nodes[1].node_id();
     // Both nodes have the room's port 80.
     nodes[0].rswarm(&["node", "update", "--http=false", &back]).done();
@@ -111,41 +111,42 @@ fn a_request_to_another_node_outlives_both_daemons() {
     let create =
         ["service", "create", "-q", "--name", "web", "--constraint", &constraint, "--http", "a.test"];
     nodes[0].rswarm(&[&create[..], &["rswarm/demo"]].concat()).done();
-    nodes[0].until("the service answers", |_| ask(&room, "a.test") == "HTTP/1.1 200 OK");
+    nodes[0].until("the service answers", |_| ask(&sandbox, "a.test") == "HTTP/1.1 200 OK");
     let listed = nodes[0].rswarm(&["http", "ls"]);
     assert!(listed.err.contains("HTTP is disabled on"), "{listed}");
     // The network's own address is its first. The gateway has another as soon as both nodes know it.
     nodes[0].until("the gateway connects from its own address", |_| {
-        let answer = room.exchange(80, "GET /", "a.test");
-        answer.lines().any(|line| line.starts_with("client: ") && !line.ends_with(".1"))
+        let response = sandbox.exchange(80, "GET /", "a.test");
+        response.lines().any(|line| line.starts_with("client: ") && !line.ends_with(".1"))
     });
-    let answer = std::thread::scope(|scope| {
+    let response = std::thread::scope(|scope| {
         // The gateway never repeats this request.
-        let asked = scope.spawn(|| room.exchange(80, "POST /slow?ms=8000", "a.test"));
+        let requested = scope.spawn(|| sandbox.exchange(80, "POST /slow?ms=8000", "a.test"));
         for node in &mut nodes {
             node.stop();
             node.start();
         }
-        asked.join().expect("it ends")
+        requested.join().expect("it ends")
     });
-    assert!(answer.starts_with("HTTP/1.1 200 OK"), "{answer}");
+    assert!(response.starts_with("HTTP/1.1 200 OK"), "{response}");
 }
 
 #[test]
 fn new_connections_are_made_while_no_daemon_runs() {
-    let Some(room) = Room::open() else { return };
-    let mut node = room.daemon("n1");
-    serve(&room, &node);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut node = sandbox.daemon("n1");
+    serve(&sandbox, &node);
     // Requests at the same time need connections of their own, and this kind is never repeated.
     let all_answer = || {
         std::thread::scope(|scope| {
-            let ask = || room.exchange(80, "POST /slow?ms=500", "a.test").starts_with("HTTP/1.1 200 OK");
-            let asked: Vec<_> = (0..5).map(|_| scope.spawn(ask)).collect();
-            asked.into_iter().all(|asked| asked.join().expect("it ends"))
+            let request =
+                || sandbox.exchange(80, "POST /slow?ms=500", "a.test").starts_with("HTTP/1.1 200 OK");
+            let requested: Vec<_> = (0..5).map(|_| scope.spawn(request)).collect();
+            requested.into_iter().all(|requested| requested.join().expect("it ends"))
         })
     };
     // The gateway gets its sockets soon after its table.
-    let deadline = Instant::now() + room::TIMEOUT;
+    let deadline = Instant::now() + sandbox::TIMEOUT;
     loop {
         node.stop();
         let answered = all_answer();
@@ -158,23 +159,23 @@ fn new_connections_are_made_while_no_daemon_runs() {
 }
 
 /// The process of the room's only gateway.
-fn gateway(room: &Room) -> Option<i32> {
+fn gateway(sandbox: &Sandbox) -> Option<i32> {
     let is_gateway = |pid: &i32| {
-        let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        words.split(|byte| *byte == 0).any(|word| word == b"serve-http")
+        let message = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        message.split(|byte| *byte == 0).any(|word| word == b"serve-http")
     };
-    room.processes().into_iter().find(is_gateway)
+    sandbox.processes().into_iter().find(is_gateway)
 }
 
 #[test]
 fn a_gateway_has_nothing_of_its_daemon_and_another_follows_its_end() {
-    let Some(room) = Room::open() else { return };
-    let node = room.daemon("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.daemon("n1");
     let daemon = node.child.as_ref().expect("it runs").id();
     // The package's unit gives daemons a rank of their own, too.
     std::fs::write(format!("/proc/{daemon}/oom_score_adj"), "321").expect("everybody may raise it");
-    serve(&room, &node);
-    let first = gateway(&room).expect("it answers");
+    serve(&sandbox, &node);
+    let first = gateway(&sandbox).expect("it answers");
     let read = |name: &str| std::fs::read_to_string(format!("/proc/{first}/{name}")).expect("it runs");
     assert_eq!(read("oom_score_adj").trim(), "0");
     assert!(!read("environ").contains("PATH="), "variables may be secrets");
@@ -191,51 +192,51 @@ fn a_gateway_has_nothing_of_its_daemon_and_another_follows_its_end() {
     assert_ne!(link(pid, "ns/net"), link(daemon, "ns/net"), "sockets without a file belong to networks");
     // Some machines have no cgroups.
     let groups = read("cgroup");
-    assert!(room.groups().is_empty() || groups.contains("/n1/gateway"), "{groups}");
+    assert!(sandbox.groups().is_empty() || groups.contains("/n1/gateway"), "{groups}");
 
     let first = nix::unistd::Pid::from_raw(first);
     nix::sys::signal::kill(first, nix::sys::signal::Signal::SIGKILL).expect("it runs");
-    node.until("another gateway answers", |_| ask(&room, "a.test") == "HTTP/1.1 200 OK");
+    node.until("another gateway answers", |_| ask(&sandbox, "a.test") == "HTTP/1.1 200 OK");
 }
 
 #[test]
 fn a_gateway_that_hangs_is_replaced() {
-    let Some(room) = Room::open() else { return };
-    let mut node = room.daemon("n1");
-    serve(&room, &node);
-    if room.groups().is_empty() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut node = sandbox.daemon("n1");
+    serve(&sandbox, &node);
+    if sandbox.groups().is_empty() {
         return eprintln!("skipped: this machine has no cgroups");
     }
-    let first = gateway(&room).expect("it runs");
+    let first = gateway(&sandbox).expect("it runs");
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(first), nix::sys::signal::Signal::SIGSTOP)
         .expect("it runs");
     node.stop();
     node.start();
-    node.until("another gateway runs", |_| gateway(&room).is_some_and(|pid| pid != first));
-    node.until("it serves", |_| ask(&room, "a.test") == "HTTP/1.1 200 OK");
+    node.until("another gateway runs", |_| gateway(&sandbox).is_some_and(|pid| pid != first));
+    node.until("it serves", |_| ask(&sandbox, "a.test") == "HTTP/1.1 200 OK");
 }
 
 #[test]
 fn a_node_that_has_left_keeps_no_control_group_of_gateways() {
-    let Some(room) = Room::open() else { return };
-    let node = room.daemon("n1");
-    serve(&room, &node);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.daemon("n1");
+    serve(&sandbox, &node);
     node.rswarm(&["service", "rm", "web"]).done();
-    node.until("the gateway has ended", |_| gateway(&room).is_none());
+    node.until("the gateway has ended", |_| gateway(&sandbox).is_none());
     node.rswarm(&["leave", "--force"]).done();
-    let left: Vec<_> = room.groups().into_iter().filter(|group| group.ends_with("gateway")).collect();
+    let left: Vec<_> = sandbox.groups().into_iter().filter(|group| group.ends_with("gateway")).collect();
     assert!(left.is_empty(), "{left:?}");
 }
 
 #[test]
 fn a_node_that_is_left_out_answers_no_requests() {
-    let Some(room) = Room::open() else { return };
-    let node = room.daemon("n1");
-    serve(&room, &node);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.daemon("n1");
+    serve(&sandbox, &node);
     node.rswarm(&["node", "update", "--http=false", "self"]).done();
-    node.until("port 80 is free", |_| ask(&room, "a.test").is_empty());
+    node.until("port 80 is free", |_| ask(&sandbox, "a.test").is_empty());
     let listed = node.rswarm(&["http", "ls"]);
     assert!(listed.err.contains("requests are served by no node"), "{listed}");
     node.rswarm(&["node", "update", "--http", "self"]).done();
-    node.until("the service answers again", |_| ask(&room, "a.test") == "HTTP/1.1 200 OK");
+    node.until("the service answers again", |_| ask(&sandbox, "a.test") == "HTTP/1.1 200 OK");
 }

@@ -1,6 +1,6 @@
 //! A mount that never responds, like NFS without its server, delays only the tasks that use it.
 
-use crate::room::{Node, Room};
+use crate::sandbox::{Node, Sandbox};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use rswarm_containers::host_path::THREADS_MAX;
@@ -32,11 +32,11 @@ fn blocked_threads(node: &Node<'_>) -> usize {
 
 #[test]
 fn only_the_tasks_on_a_hung_mount_wait() {
-    let Some(room) = Room::open() else { return };
-    let (nas, link) = (room.path("nas"), room.path("link"));
+    let Some(sandbox) = Sandbox::open() else { return };
+    let (nas, link) = (sandbox.path("nas"), sandbox.path("link"));
     let Some(device) = hang(&nas) else { return };
     std::os::unix::fs::symlink(nas.join("share"), &link).expect("a link");
-    let mut node = room.manager("n1");
+    let mut node = sandbox.manager("n1");
     let create = |node: &Node<'_>, name: &str, options: &[&str]| {
         node.rswarm(&[&["service", "create", "--name", name], options, &["rswarm/demo"]].concat()).done()
     };
@@ -49,7 +49,7 @@ fn only_the_tasks_on_a_hung_mount_wait() {
     for (service, path) in
         [("media", "nas/1"), ("linked", "link"), ("volume", "nas/volume"), ("device", "nas/device")]
     {
-        let expected = format!("{}, whose file system does not respond", room.path(path).display());
+        let expected = format!("{}, whose file system does not respond", sandbox.path(path).display());
         node.until("`why` names the path", |node| node.rswarm(&["why", service]).out.contains(&expected));
     }
     node.until("`status` names a path", |node| {
@@ -57,8 +57,8 @@ fn only_the_tasks_on_a_hung_mount_wait() {
     });
     assert_eq!(blocked_threads(&node), THREADS_MAX);
 
-    fs::create_dir(room.path("local")).expect("a directory");
-    create(&node, "local", &["--mount", &bind(&room.path("local"))]);
+    fs::create_dir(sandbox.path("local")).expect("a directory");
+    create(&node, "local", &["--mount", &bind(&sandbox.path("local"))]);
     node.stop();
     node.start();
     node.rswarm(&["service", "rm", "media", "linked", "volume", "device"]).done();

@@ -26,8 +26,8 @@ mod pid_limit;
 mod refusals;
 mod relative_mounts;
 mod released;
-#[path = "../room/mod.rs"]
-mod room;
+#[path = "../sandbox/mod.rs"]
+mod sandbox;
 mod sets;
 mod shutdown;
 mod stacks;

@@ -1,6 +1,6 @@
 //! Metrics of a real daemon, read as Prometheus reads them.
 
-use crate::room::{Node, Room, TIMEOUT, cluster};
+use crate::sandbox::{Node, Sandbox, TIMEOUT, cluster};
 use serde_json::Value as Json;
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,37 +16,38 @@ const ADDR: &str = "127.0.0.1:9323";
 fn answer(mut stream: impl Read + Write, path: &str, accept: &str) -> io::Result<(String, String)> {
     // In this version of HTTP, an answer ends with its connection.
     write!(stream, "GET {path} HTTP/1.0\r\nAccept: {accept}\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or(io::ErrorKind::InvalidData)?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    let (head, body) = response.split_once("\r\n\r\n").ok_or(io::ErrorKind::InvalidData)?;
     Ok((head.to_lowercase(), body.to_owned()))
 }
 
-fn get(room: &Room, path: &str, accept: &str) -> io::Result<(String, String)> {
-    let ask = || {
+fn get(sandbox: &Sandbox, path: &str, accept: &str) -> io::Result<(String, String)> {
+    let request = || {
         let stream = TcpStream::connect(ADDR)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         answer(stream, path, accept)
     };
-    room.netns.run(ask).expect("the namespace is there")
+    sandbox.netns.run(request).expect("the namespace is there")
 }
 
 #[test]
 fn a_node_gives_metrics_at_the_address_of_its_configuration() {
-    let Some(room) = Room::open() else { return };
-    let mut node = room.daemon("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut node = sandbox.daemon("n1");
     node.init("127.0.0.1").done();
-    let refused = get(&room, "/metrics", "").expect_err("nothing listens unless the configuration says so");
-    assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
+    let rejected =
+        get(&sandbox, "/metrics", "").expect_err("nothing listens unless the configuration says so");
+    assert_eq!(rejected.kind(), io::ErrorKind::ConnectionRefused);
     node.stop();
     fs::write(node.config(), format!("metrics-addr = \"{ADDR}\"\n")).expect("a configuration file");
     node.start();
 
     node.until("it is in its cluster", |_| {
-        get(&room, "/health", "").is_ok_and(|(head, _)| head.contains(" 200 "))
+        get(&sandbox, "/health", "").is_ok_and(|(head, _)| head.contains(" 200 "))
     });
     node.rswarm(&["service", "create", "--detach", "--name", "web", "rswarm/demo"]).done();
-    let text = || get(&room, "/metrics", "").map(|(_, text)| text).unwrap_or_default();
+    let text = || get(&sandbox, "/metrics", "").map(|(_, text)| text).unwrap_or_default();
     node.until("its leader counts the task", |_| {
         text().contains("rswarm_service_tasks{service=\"web\",state=\"running\"} 1\n")
     });
@@ -59,11 +60,12 @@ fn a_node_gives_metrics_at_the_address_of_its_configuration() {
     assert!(of_container(&text, "container_cpu_usage_seconds_total{"), "{text}");
     assert!(text.contains(&format!("node_meta{{node_id=\"{}\"", node.node_id())), "{text}");
 
-    let (head, text) = get(&room, "/metrics", "application/openmetrics-text;version=1.0.0").expect("metrics");
+    let (head, text) =
+        get(&sandbox, "/metrics", "application/openmetrics-text;version=1.0.0").expect("metrics");
     assert!(head.contains("content-type: application/openmetrics-text; version=1.0.0"), "{head}");
     assert!(text.ends_with("# EOF\n"), "{text}");
     for path in ["/", "/services", "/v1.41/containers/json"] {
-        let (head, _) = get(&room, path, "").expect("an answer");
+        let (head, _) = get(&sandbox, path, "").expect("an answer");
         assert!(head.contains(" 404 "), "{path}: {head}");
     }
 
@@ -79,8 +81,8 @@ fn a_node_gives_metrics_at_the_address_of_its_configuration() {
 type Target = [String; 3];
 
 /// The targets that Prometheus finds by HTTP.
-fn found(room: &Room) -> Vec<Target> {
-    let text = get(room, "/v1/sd/tasks", "application/json").map(|(_, text)| text).unwrap_or_default();
+fn found(sandbox: &Sandbox) -> Vec<Target> {
+    let text = get(sandbox, "/v1/sd/tasks", "application/json").map(|(_, text)| text).unwrap_or_default();
     let groups: Vec<Json> = serde_json::from_str(&text).unwrap_or_default();
     let target = |group: &Json| {
         let label = |name: &str| {
@@ -119,13 +121,13 @@ fn found_by_docker(node: &Node<'_>) -> Vec<Target> {
 
 #[test]
 fn prometheus_finds_the_tasks_of_labelled_services_and_the_nodes_by_http() {
-    let Some(room) = Room::open() else { return };
-    let mut node = room.machine("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut node = sandbox.machine("n1");
     fs::write(node.config(), format!("metrics-addr = \"{ADDR}\"\n")).expect("a configuration file");
     node.start();
     node.init("127.0.0.1").done();
     node.until("no task gives metrics", |_| {
-        get(&room, "/v1/sd/tasks", "").is_ok_and(|(head, text)| {
+        get(&sandbox, "/v1/sd/tasks", "").is_ok_and(|(head, text)| {
             head.contains(" 200 ") && head.contains("content-type: application/json") && text == "[]"
         })
     });
@@ -149,15 +151,15 @@ fn prometheus_finds_the_tasks_of_labelled_services_and_the_nodes_by_http() {
             .all(|(name, count)| sum(&text, "rswarm_service_tasks", &running(name)) == Some(*count))
     });
     node.until("each task of two services is a target", |_| {
-        found(&room).iter().map(|[service, ..]| service.as_str()).eq(["one", "one", "two"])
+        found(&sandbox).iter().map(|[service, ..]| service.as_str()).eq(["one", "one", "two"])
     });
     let by_docker = found_by_docker(&node);
     assert_eq!(by_docker.iter().filter(|[service, ..]| service == "two").count(), 2, "it has two networks");
-    for target in found(&room) {
+    for target in found(&sandbox) {
         assert!(by_docker.contains(&target), "{target:?} is not among {by_docker:?}");
     }
 
-    let (_, nodes) = get(&room, "/v1/sd/nodes", "").expect("an answer");
+    let (_, nodes) = get(&sandbox, "/v1/sd/nodes", "").expect("an answer");
     let nodes: Json = serde_json::from_str(&nodes).expect("a list");
     assert_eq!(nodes[0]["targets"], serde_json::json!([ADDR]));
     assert_eq!(nodes[0]["labels"]["__meta_dockerswarm_node_id"], node.node_id());
@@ -188,8 +190,8 @@ fn tasks(text: &str, state: &str) -> Option<f64> {
 
 #[test]
 fn a_service_is_counted_until_it_is_removed() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let create = ["service", "create", "--detach", "--name", "web", "--replicas", "5"];
     nodes[0].rswarm(&[&create[..], &["--replicas-max-per-node", "3", "rswarm/demo"]].concat()).done();
     nodes[0].until("three of five tasks have a place", |node| {
@@ -212,8 +214,8 @@ fn a_service_is_counted_until_it_is_removed() {
 
 #[test]
 fn tasks_are_counted_once_when_the_leader_changes() {
-    let Some(room) = Room::open() else { return };
-    let mut nodes = cluster(&room, 3, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut nodes = cluster(&sandbox, 3, 0);
     nodes[0].rswarm(&["service", "create", "--name", "web", "--replicas", "2", "rswarm/demo"]).done();
     let leads = |node: &Node<'_>| scraped(node).contains("\nrswarm_raft_leader 1\n");
     nodes[0].until("there is a leader", |_| nodes.iter().any(leads));
@@ -233,8 +235,8 @@ fn tasks_are_counted_once_when_the_leader_changes() {
 
 #[test]
 fn the_usage_of_a_task_is_that_of_its_program() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     nodes[0].rswarm(&["service", "create", "--name", "web", "-p", "8080:80", "rswarm/demo"]).done();
     let used = |name: &str| {
         let label = "container_label_com_docker_swarm_service_name=\"web\"";
@@ -243,7 +245,7 @@ fn the_usage_of_a_task_is_that_of_its_program() {
     let (memory, begun) = (64 << 20, Instant::now());
     let before = used("container_cpu_usage_seconds_total");
     for request in ["GET /burn?mem=64m", "GET /cpu?seconds=60"] {
-        nodes[0].until(request, |_| room.exchange(8080, request, "localhost").contains(" 200 "));
+        nodes[0].until(request, |_| sandbox.exchange(8080, request, "localhost").contains(" 200 "));
     }
     nodes[0].until("its memory is counted", |_| {
         let [rss, working_set, all] = ["rss", "working_set_bytes", "usage_bytes"]
@@ -263,8 +265,8 @@ fn the_usage_of_a_task_is_that_of_its_program() {
 
 #[test]
 fn many_requests_cause_one_measurement_a_second() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     nodes[0].until("it gives metrics", |node| !scraped(node).is_empty());
     let begun = Instant::now();
     let times: BTreeSet<String> = (0..200)

@@ -1,7 +1,7 @@
 //! The built-in stack `monitoring` on a real daemon. Its images of Prometheus and Grafana are on the Internet, so there is
 //! no Grafana here, and Prometheus is this machine's own, where it is installed.
 
-use crate::room::{Node, Room, cluster};
+use crate::sandbox::{Node, Sandbox, cluster};
 use std::fs;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -18,13 +18,13 @@ services:
 ";
 
 /// The answer at a port; empty if there is none.
-fn answer(room: &Room, port: u16, path: &str) -> String {
-    room.exchange(port, &format!("GET {path}"), "localhost")
+fn answer(sandbox: &Sandbox, port: u16, path: &str) -> String {
+    sandbox.exchange(port, &format!("GET {path}"), "localhost")
 }
 
 /// Deploys the stack with these changes. Returns the lines about its objects.
 fn deploy(node: &Node<'_>, changes: &str) -> String {
-    let file = node.room.path("changes.yaml");
+    let file = node.sandbox.path("changes.yaml");
     fs::write(&file, changes).expect("a file");
     let file = file.to_str().expect("a readable path");
     node.rswarm(&["stack", "deploy", "--builtin", "monitoring", "-c", file, "--resolve-image", "never"])
@@ -33,18 +33,18 @@ fn deploy(node: &Node<'_>, changes: &str) -> String {
 
 #[test]
 fn the_monitoring_stack_gives_the_metrics_of_nodes_in_the_clusters_networks() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
-    let told = deploy(&nodes[0], EXPORTER);
-    assert!(told.contains("service monitoring_exporter created"), "{told}");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
+    let output = deploy(&nodes[0], EXPORTER);
+    assert!(output.contains("service monitoring_exporter created"), "{output}");
 
     let running = "rswarm_service_tasks{service=\"monitoring_exporter\",state=\"running\"} 1\n";
-    nodes[0].until("all metrics are there", |_| answer(&room, 9323, "/metrics").contains(running));
-    let (containers, machine) = (answer(&room, 8080, "/metrics"), answer(&room, 9100, "/metrics"));
+    nodes[0].until("all metrics are there", |_| answer(&sandbox, 9323, "/metrics").contains(running));
+    let (containers, machine) = (answer(&sandbox, 8080, "/metrics"), answer(&sandbox, 9100, "/metrics"));
     assert!(containers.contains("\ncontainer_memory_usage_bytes{id=\"/docker/"), "{containers}");
     assert!(machine.contains("\nnode_load1 ") && !machine.contains("\ncontainer_"), "{machine}");
-    assert!(answer(&room, 9323, "/services").starts_with("HTTP/1.1 404 "));
-    for text in [containers, machine, answer(&room, 9323, "/metrics")] {
+    assert!(answer(&sandbox, 9323, "/services").starts_with("HTTP/1.1 404 "));
+    for text in [containers, machine, answer(&sandbox, 9323, "/metrics")] {
         let (_, metrics) = text.split_once("\r\n\r\n").expect("a head and a body");
         // The names of others are spelt as theirs.
         let complaints = complaints(metrics);
@@ -98,21 +98,21 @@ fn with_prometheus(program: &str, more: &str) -> String {
 
 #[test]
 fn prometheus_finds_the_nodes_by_the_stacks_own_configuration() {
-    let Some((room, program)) = Room::open().zip(prometheus()) else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some((sandbox, program)) = Sandbox::open().zip(prometheus()) else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let app = "  app: {image: rswarm/demo, deploy: {labels: {prometheus.port: '80'}}}\n";
     deploy(&nodes[0], &with_prometheus(&program, app));
-    let asked = |path: &str| answer(&room, 9090, path);
+    let requested = |path: &str| answer(&sandbox, 9090, path);
     nodes[0].until("the exporter is found by its name", |_| {
-        asked("/api/v1/targets?state=active").contains(":9323/metrics")
+        requested("/api/v1/targets?state=active").contains(":9323/metrics")
     });
     nodes[0].until("its metrics are read", |_| {
-        asked("/api/v1/query?query=rswarm_raft_leader").contains("\"job\":\"rswarm\"")
+        requested("/api/v1/query?query=rswarm_raft_leader").contains("\"job\":\"rswarm\"")
     });
     nodes[0].until("a service is found by its label", |_| {
-        asked("/api/v1/query?query=up").contains("\"service\":\"monitoring_app\"")
+        requested("/api/v1/query?query=up").contains("\"service\":\"monitoring_app\"")
     });
-    assert!(asked("/api/v1/rules").contains("\"name\":\"NoLeader\""), "{}", asked("/api/v1/rules"));
+    assert!(requested("/api/v1/rules").contains("\"name\":\"NoLeader\""), "{}", requested("/api/v1/rules"));
     nodes[0].rswarm(&["stack", "rm", "monitoring"]).done();
 }
 
@@ -138,9 +138,9 @@ scrape_configs:
 
 #[test]
 fn a_configuration_for_other_exporters_finds_metrics_and_tasks() {
-    let Some((room, program)) = Room::open().zip(prometheus()) else { return };
-    let nodes = cluster(&room, 1, 0);
-    let file = room.path("older.yml");
+    let Some((sandbox, program)) = Sandbox::open().zip(prometheus()) else { return };
+    let nodes = cluster(&sandbox, 1, 0);
+    let file = sandbox.path("older.yml");
     fs::write(&file, OLDER).expect("a file");
     let more = format!(
         "  one: {{image: rswarm/demo, deploy: {{replicas: 2, labels: {{prometheus.port: '80'}}}}}}
@@ -167,7 +167,7 @@ configs: {{prometheus: {{file: {}}}}}
     ] {
         let escaped: String = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
         nodes[0].until(query, |_| {
-            let found = answer(&room, 9090, &format!("/api/v1/query?query={escaped}"));
+            let found = answer(&sandbox, 9090, &format!("/api/v1/query?query={escaped}"));
             found.contains(&format!(",\"{value}\"]"))
         });
     }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::room::Room;
+use crate::sandbox::Sandbox;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 
@@ -28,14 +28,14 @@ fn modules(directory: &Path) {
 
 #[test]
 fn a_daemon_looks_up_names_on_machines_with_modules_for_that() {
-    let Some(room) = Room::open() else { return };
-    modules(&room.path("modules"));
-    let settings = room.path("nsswitch.conf");
+    let Some(sandbox) = Sandbox::open() else { return };
+    modules(&sandbox.path("modules"));
+    let settings = sandbox.path("nsswitch.conf");
     fs::write(&settings, HOSTS).expect("a file");
-    let mut node = room.machine("n1");
+    let mut node = sandbox.machine("n1");
     let mut daemon = node.daemon_command();
-    daemon.env("LD_LIBRARY_PATH", room.path("modules"));
-    let log = fs::File::create(room.path("n1/log")).expect("a log");
+    daemon.env("LD_LIBRARY_PATH", sandbox.path("modules"));
+    let log = fs::File::create(sandbox.path("n1/log")).expect("a log");
     daemon.stdout(log.try_clone().expect("a file")).stderr(log);
     let begin = || {
         // This thread ends after the daemon has begun, and its mount namespace with the daemon.
@@ -45,11 +45,11 @@ fn a_daemon_looks_up_names_on_machines_with_modules_for_that() {
         mount(Some(&settings), "/etc/nsswitch.conf", none, MsFlags::MS_BIND, none)?;
         daemon.spawn()
     };
-    node.child = Some(room.netns.run(begin).expect("the namespace").expect("the binary runs"));
+    node.child = Some(sandbox.netns.run(begin).expect("the namespace").expect("the binary runs"));
     node.until("its daemon answers", |node| node.rswarm(&["version"]).code == 0);
 
     for image in ["registry.test/app:1", "registry.test:5000/app:1"] {
-        node.rswarm(&["image", "pull", image]).refused(1, &["registry.test"]);
+        node.rswarm(&["image", "pull", image]).rejected(1, &["registry.test"]);
     }
     node.stop();
 }

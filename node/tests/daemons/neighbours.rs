@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use crate::image_kit::registry::Registry;
 use crate::image_kit::{Layer, docker_archive, two_layers};
-use crate::room::{Node, Room, cluster};
+use crate::sandbox::{Node, Sandbox, cluster};
 use rswarm_containers::image::Digest;
 
 fn blob(node: &Node<'_>, digest: &Digest) -> PathBuf {
@@ -19,10 +19,10 @@ fn times(registry: &Registry, digest: &Digest) -> usize {
 
 #[test]
 fn a_roll_out_takes_each_blob_from_the_registry_once() {
-    let Some(room) = Room::open() else { return };
-    let registry = room.netns.run(Registry::start).expect("the namespace is there");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
     let (manifest, layers) = registry.offer("x", "1", &two_layers());
-    let nodes = cluster(&room, 3, 2);
+    let nodes = cluster(&sandbox, 3, 2);
     let image = format!("{}/x@{manifest}", registry.address);
     std::thread::scope(|scope| {
         let pulls: Vec<_> =
@@ -49,10 +49,10 @@ fn a_roll_out_takes_each_blob_from_the_registry_once() {
 /// sends. Both cases are timed: one node alone, and five at the same time.
 #[test]
 fn a_large_image_rolls_out_to_five_nodes_by_one_pull_from_the_registry() {
-    let Some(room) = Room::open() else { return };
+    let Some(sandbox) = Sandbox::open() else { return };
     let setting = |name: &str| std::env::var(name).ok().map(|text| text.parse::<usize>().expect("a number"));
     let bytes = setting("ROLLOUT_MB").unwrap_or(8) << 20;
-    let registry = room.netns.run(Registry::start).expect("the namespace is there");
+    let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
     let mut seed = 1_u64;
     // The image cannot be compressed, and has five layers.
     let mut image = |tag: &str| {
@@ -72,7 +72,7 @@ fn a_large_image_rolls_out_to_five_nodes_by_one_pull_from_the_registry() {
         (0..trials).map(|trial| (image(&format!("a{trial}")), image(&format!("b{trial}")))).collect();
     registry.shelves.lock().expect("nobody has panicked").line =
         setting("ROLLOUT_LINE").map(|line| (line << 20) as u64);
-    let nodes = cluster(&room, 3, 2);
+    let nodes = cluster(&sandbox, 3, 2);
     let pull = |nodes: &[Node<'_>], manifest: &Digest| {
         let image = format!("{}/x@{manifest}", registry.address);
         let begun = Instant::now();
@@ -95,11 +95,11 @@ fn a_large_image_rolls_out_to_five_nodes_by_one_pull_from_the_registry() {
 
 #[test]
 fn an_image_loaded_on_a_manager_is_available_to_all_nodes() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 2, 2);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 2, 2);
     // No registry listens at this address.
     let name = "127.0.0.1:9/team/x:1";
-    let archive = room.path("x.tar");
+    let archive = sandbox.path("x.tar");
     fs::write(&archive, docker_archive(&[name], &two_layers())).expect("a file");
     let archive = archive.to_str().expect("a readable path");
     nodes[1].rswarm(&["image", "load", "--input", archive]).done();
@@ -113,7 +113,7 @@ fn an_image_loaded_on_a_manager_is_available_to_all_nodes() {
     }
     // An image on a worker does not determine what its name means to other nodes.
     let mine = "127.0.0.1:9/team/y:1";
-    let archive = room.path("y.tar");
+    let archive = sandbox.path("y.tar");
     fs::write(&archive, docker_archive(&[mine], &[Layer::new().file("y", "").end()])).expect("a file");
     nodes[3].rswarm(&["image", "load", "--input", archive.to_str().expect("a readable path")]).done();
     let created = nodes[0].rswarm(&["service", "create", "--detach", "--name", "t", mine]);
@@ -122,12 +122,12 @@ fn an_image_loaded_on_a_manager_is_available_to_all_nodes() {
 
 #[test]
 fn a_node_with_damaged_blobs_is_found_out_and_not_asked_again() {
-    let Some(room) = Room::open() else { return };
-    let registry = room.netns.run(Registry::start).expect("the namespace is there");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
     let small = |name: &str| [Layer::new().file(name, name).end()];
     let (x, x_layers) = registry.offer("x", "1", &small("x"));
     let (y, y_layers) = registry.offer("x", "2", &small("y"));
-    let nodes = cluster(&room, 1, 1);
+    let nodes = cluster(&sandbox, 1, 1);
     let pull = |node: &Node<'_>, manifest: &Digest| {
         node.rswarm(&["image", "pull", &format!("{}/x@{manifest}", registry.address)]).done();
     };

@@ -1,13 +1,13 @@
 //! A node whose managers have lost their quorum.
 
-use crate::room::{Room, cluster};
+use crate::sandbox::{Sandbox, cluster};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 #[test]
 fn without_a_quorum_status_is_true_and_local_tasks_can_be_entered() {
-    let Some(room) = Room::open() else { return };
-    let mut nodes = cluster(&room, 2, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut nodes = cluster(&sandbox, 2, 0);
     let here = format!("node.id=={}", nodes[0].node_id());
     nodes[0]
         .rswarm(&[
@@ -52,15 +52,15 @@ fn without_a_quorum_status_is_true_and_local_tasks_can_be_entered() {
             );
         });
         scope.spawn(|| node.rswarm(&["exec", "web.1", "/rswarm", "version"]).done());
-        scope.spawn(|| node.rswarm(&["exec", "web.2", "/rswarm", "version"]).refused(1, &["no leader"]));
+        scope.spawn(|| node.rswarm(&["exec", "web.2", "/rswarm", "version"]).rejected(1, &["no leader"]));
     });
 }
 
 #[test]
 fn a_node_of_a_forced_cluster_rejoins_one_that_is_restored_from_an_earlier_backup() {
-    let Some(room) = Room::open() else { return };
-    let mut nodes = cluster(&room, 2, 0);
-    let [backup, passphrase] = ["backup", "passphrase"].map(|name| room.path(name).display().to_string());
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut nodes = cluster(&sandbox, 2, 0);
+    let [backup, passphrase] = ["backup", "passphrase"].map(|name| sandbox.path(name).display().to_string());
     std::fs::write(&passphrase, "a passphrase for tests\n").expect("a file");
     nodes[0].rswarm(&["backup", "-o", &backup, "--passphrase-file", &passphrase]).done();
     drop(nodes.pop());
@@ -69,7 +69,7 @@ fn a_node_of_a_forced_cluster_rejoins_one_that_is_restored_from_an_earlier_backu
     });
     assert!(nodes[0].rswarm(&["init", "--force-new-cluster"]).done().contains("take a new backup"));
 
-    let fresh = room.daemon("n3");
+    let fresh = sandbox.daemon("n3");
     fresh
         .rswarm(&["restore", &backup, "--passphrase-file", &passphrase, "--listen-addr", "127.0.0.3:2377"])
         .done();

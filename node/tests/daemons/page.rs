@@ -1,13 +1,13 @@
 //! The page of `rswarm ui` about a real cluster, asked for as a browser does.
 
-use crate::room::{Node, Room, TIMEOUT, Ui};
+use crate::sandbox::{Node, Sandbox, TIMEOUT, Ui};
 use serde_json::Value;
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
 
 /// A running `rswarm ui`, and the cookie of the browser that has entered.
 struct Page<'room> {
-    room: &'room Room,
+    sandbox: &'room Sandbox,
     _ui: Ui,
     port: u16,
     cookie: String,
@@ -20,7 +20,7 @@ impl<'room> Page<'room> {
         let (server, word) = ui.address.split_once("/#enter=").expect("an address with a word");
         let (_, port) = server.rsplit_once(':').expect("a port");
         let (port, word) = (port.parse().expect("a port"), word.to_owned());
-        let mut page = Self { room: node.room, _ui: ui, port, cookie: String::new() };
+        let mut page = Self { sandbox: node.sandbox, _ui: ui, port, cookie: String::new() };
         let (head, _) = page.ask("POST /enter", &word, "");
         let (_, cookie) = head.split_once("set-cookie: ").expect("a cookie");
         page.cookie = cookie.split(';').next().unwrap_or_default().to_owned();
@@ -35,45 +35,45 @@ impl<'room> Page<'room> {
              Content-Length: {}\r\n\r\n{body}",
             body.len()
         );
-        let ask = || -> io::Result<String> {
+        let query = || -> io::Result<String> {
             let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
             stream.set_read_timeout(Some(TIMEOUT))?;
             stream.write_all(request.as_bytes())?;
-            let (mut answer, mut buffer) = (Vec::new(), [0; 4096]);
+            let (mut response, mut buffer) = (Vec::new(), [0; 4096]);
             loop {
                 let count = stream.read(&mut buffer)?;
-                answer.extend_from_slice(&buffer[..count]);
-                let text = String::from_utf8_lossy(&answer);
+                response.extend_from_slice(&buffer[..count]);
+                let text = String::from_utf8_lossy(&response);
                 if count == 0 || !until.is_empty() && text.contains(until) {
                     return Ok(text.into_owned());
                 }
             }
         };
-        let answer = self.room.netns.run(ask).expect("the namespace").expect("an answer in time");
-        let (head, body) = answer.split_once("\r\n\r\n").expect("a whole answer");
+        let response = self.sandbox.netns.run(query).expect("the namespace").expect("an answer in time");
+        let (head, body) = response.split_once("\r\n\r\n").expect("a whole answer");
         (head.to_owned(), body.to_owned())
     }
 
     fn json(&self, line: &str, body: &str) -> Value {
-        let (head, answer) = self.ask(line, body, "");
-        assert!(head.contains(" 200 "), "{line}: {head}\n{answer}");
-        serde_json::from_str(&answer).expect("JSON")
+        let (head, response) = self.ask(line, body, "");
+        assert!(head.contains(" 200 "), "{line}: {head}\n{response}");
+        serde_json::from_str(&response).expect("JSON")
     }
 }
 
 #[test]
 fn a_stack_is_deployed_by_its_plan_and_seen_at_once() {
-    let Some(room) = Room::open() else { return };
-    let node = room.daemon("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.daemon("n1");
     node.init("127.0.0.1").done();
     let page = Page::open(&node);
 
     let draft = |text: &str| serde_json::json!({ "name": "shop", "text": text, "prune": false }).to_string();
-    let refused = page.json("POST /plan", &draft("services:\n  web:\n    imgae: rswarm/demo\n"));
-    assert!(refused["plan"].is_null(), "{refused}");
+    let rejected = page.json("POST /plan", &draft("services:\n  web:\n    imgae: rswarm/demo\n"));
+    assert!(rejected["plan"].is_null(), "{rejected}");
     assert!(
-        refused["remarks"].as_array().is_some_and(|all| all.iter().any(|one| one["line"] == 3)),
-        "{refused}"
+        rejected["remarks"].as_array().is_some_and(|all| all.iter().any(|one| one["line"] == 3)),
+        "{rejected}"
     );
 
     let planned = page.json("POST /plan", &draft("services:\n  web:\n    image: rswarm/demo\n"));
@@ -86,14 +86,14 @@ fn a_stack_is_deployed_by_its_plan_and_seen_at_once() {
     let (_, changes) = page.ask("GET /changes", "", r#""name":"shop_web.1""#);
     assert!(changes.contains("event: "), "{changes}");
     let id = node.rswarm(&["service", "ls", "-q"]).done();
-    let told = page.json(&format!("GET /why?type=service&of={}", id.trim()), "");
-    assert_eq!(told["Name"], "shop_web", "{told}");
+    let output = page.json(&format!("GET /why?type=service&of={}", id.trim()), "");
+    assert_eq!(output["Name"], "shop_web", "{output}");
 }
 
 #[test]
 fn a_node_remembers_its_use_over_a_restart_of_its_daemon() {
-    let Some(room) = Room::open() else { return };
-    let mut node = room.daemon("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut node = sandbox.daemon("n1");
     node.init("127.0.0.1").done();
     let page = Page::open(&node);
     let query = format!("GET /history?node={}", node.node_id());

@@ -1,11 +1,11 @@
 //! A task that hits its PID limit is reported with the fix.
 
-use crate::room::Room;
+use crate::sandbox::Sandbox;
 
 #[test]
 fn a_task_at_its_pid_limit_is_reported_until_the_limit_is_raised() {
-    let Some(room) = Room::open() else { return };
-    let node = room.manager("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
     node.rswarm(&[
         "service",
         "create",
@@ -18,7 +18,7 @@ fn a_task_at_its_pid_limit_is_reported_until_the_limit_is_raised() {
         "rswarm/demo",
     ])
     .done();
-    node.until("it has tried", |_| !room.exchange(8080, "GET /threads?count=40", "web").is_empty());
+    node.until("it has tried", |_| !sandbox.exchange(8080, "GET /threads?count=40", "web").is_empty());
     let warning = "has hit its limit of 20 processes and threads: raise it with --limit-pids, or add --init";
     node.until("`status` reports it", |node| node.rswarm(&["status"]).out.contains(warning));
     assert!(node.rswarm(&["why", "web"]).done().contains(warning));

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::image_kit::Layer;
 use crate::image_kit::registry::{Door, Registry};
-use crate::room::{Node, Room, TIMEOUT};
+use crate::sandbox::{Node, Sandbox, TIMEOUT};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rswarm::identity::Identity;
 use rswarm::member;
@@ -25,10 +25,10 @@ use tonic::Code;
 
 #[test]
 fn a_failed_init_leaves_the_node_able_to_init() {
-    let Some(room) = Room::open() else { return };
-    let node = room.daemon("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.daemon("n1");
     let there = "127.0.0.1:2377";
-    for (words, said) in [
+    for (message, output) in [
         (&["--advertise-addr", "0.0.0.0"][..], &["0.0.0.0", "reach"][..]),
         (&["--advertise-addr", "127.0.0.1:0"], &["port 0"]),
         (&["--advertise-addr", "nosuch0"], &["nosuch0", "interface", "loopback"]),
@@ -40,26 +40,26 @@ fn a_failed_init_leaves_the_node_able_to_init() {
         (&["--advertise-addr", there, "--listen-addr", "127.0.0.1:99999"], &["99999", "not a port"]),
         (&["--advertise-addr", there, "--listen-addr", "nosuch0"], &["nosuch0", "listen"]),
     ] {
-        node.rswarm(&[&["init"], words].concat()).refused(1, said);
-        node.is_untouched(&format!("{words:?}"));
+        node.rswarm(&[&["init"], message].concat()).rejected(1, output);
+        node.is_untouched(&format!("{message:?}"));
     }
-    let taken = room.netns.run(|| TcpListener::bind(there)).expect("a namespace").expect("a free port");
-    node.init("127.0.0.1").refused(1, &[there, "TCP", "in use", "--listen-addr"]);
+    let taken = sandbox.netns.run(|| TcpListener::bind(there)).expect("a namespace").expect("a free port");
+    node.init("127.0.0.1").rejected(1, &[there, "TCP", "in use", "--listen-addr"]);
     drop(taken);
-    let taken = room.netns.run(|| UdpSocket::bind(there)).expect("a namespace").expect("a free port");
-    node.init("127.0.0.1").refused(1, &[there, "UDP", "in use", "--listen-addr"]);
+    let taken = sandbox.netns.run(|| UdpSocket::bind(there)).expect("a namespace").expect("a free port");
+    node.init("127.0.0.1").rejected(1, &[there, "UDP", "in use", "--listen-addr"]);
     drop(taken);
     node.is_untouched("ports in use");
-    node.rswarm(&["node", "ls"]).refused(1, &["not part of a cluster", "rswarm init", "rswarm join"]);
-    node.rswarm(&["service", "create", "rswarm/demo"]).refused(1, &["not part of a cluster"]);
-    node.rswarm(&["leave", "--force"]).refused(1, &["not part of a cluster"]);
+    node.rswarm(&["node", "ls"]).rejected(1, &["not part of a cluster", "rswarm init", "rswarm join"]);
+    node.rswarm(&["service", "create", "rswarm/demo"]).rejected(1, &["not part of a cluster"]);
+    node.rswarm(&["leave", "--force"]).rejected(1, &["not part of a cluster"]);
 
     node.init("127.0.0.1").done();
     let before = fs::read(node.identity()).expect("an identity");
-    node.init("127.0.0.1").refused(1, &["already part of a cluster", "rswarm leave"]);
+    node.init("127.0.0.1").rejected(1, &["already part of a cluster", "rswarm leave"]);
     let token = node.token("worker");
-    node.join(&token, there, "127.0.0.2").refused(1, &["already part of a cluster", "rswarm leave"]);
-    node.rswarm(&["leave"]).refused(1, &["only manager", "--force"]);
+    node.join(&token, there, "127.0.0.2").rejected(1, &["already part of a cluster", "rswarm leave"]);
+    node.rswarm(&["leave"]).rejected(1, &["only manager", "--force"]);
     assert_eq!(fs::read(node.identity()).expect("an identity"), before);
     assert_eq!(node.state(), "active");
     node.rswarm(&["leave", "--force"]).done();
@@ -69,16 +69,17 @@ fn a_failed_init_leaves_the_node_able_to_init() {
 
 #[test]
 fn a_failed_join_leaves_the_node_able_to_join() {
-    let Some(room) = Room::open() else { return };
-    let (manager, stranger, node) = (room.daemon("m"), room.daemon("s"), room.daemon("w"));
+    let Some(sandbox) = Sandbox::open() else { return };
+    let (manager, stranger, node) = (sandbox.daemon("m"), sandbox.daemon("s"), sandbox.daemon("w"));
     manager.init("127.0.0.1").done();
     stranger.init("127.0.0.3").done();
     let (there, here) = ("127.0.0.1:2377", "127.0.0.2");
     let token = manager.token("worker");
     let foreign = stranger.token("worker");
     let wrong = format!("{}{}", &token[..token.len() - 25], &foreign[foreign.len() - 25..]);
-    let mute = room.netns.run(|| TcpListener::bind("127.0.0.4:2377")).expect("a namespace").expect("a port");
-    for (token, addr, said) in [
+    let mute =
+        sandbox.netns.run(|| TcpListener::bind("127.0.0.4:2377")).expect("a namespace").expect("a port");
+    for (token, addr, output) in [
         ("RSWTKN-1-cut", there, &["invalid or incomplete join token", "rswarm join-token worker"][..]),
         ("RSWTKN-9-abc-def", there, &["version 9", "install"]),
         ("RSWTKN-1-abc-def", there, &["invalid join token", "rswarm join-token worker"]),
@@ -88,39 +89,40 @@ fn a_failed_join_leaves_the_node_able_to_join() {
         (&token, "127.0.0.4:2377", &["cannot reach 127.0.0.4:2377", "does not respond"]),
         (&token, "nosuch.invalid:2377", &["cannot reach nosuch.invalid:2377"]),
     ] {
-        node.join(token, addr, here).refused(1, said);
-        node.is_untouched(&format!("{said:?}"));
+        node.join(token, addr, here).rejected(1, output);
+        node.is_untouched(&format!("{output:?}"));
     }
     drop(mute);
-    node.join(&token, there, "127.0.0.1").refused(1, &[there, "TCP", "in use"]);
+    node.join(&token, there, "127.0.0.1").rejected(1, &[there, "TCP", "in use"]);
     let taken =
-        room.netns.run(|| UdpSocket::bind("127.0.0.2:2377")).expect("a namespace").expect("a free port");
-    node.join(&token, there, here).refused(1, &["127.0.0.2:2377", "UDP", "in use"]);
+        sandbox.netns.run(|| UdpSocket::bind("127.0.0.2:2377")).expect("a namespace").expect("a free port");
+    node.join(&token, there, here).rejected(1, &["127.0.0.2:2377", "UDP", "in use"]);
     drop(taken);
     let nowhere = ["join", "--token", &token, "--advertise-addr", "0.0.0.0", "--listen-addr", here, there];
-    node.rswarm(&nowhere).refused(1, &["cannot advertise 0.0.0.0"]);
+    node.rswarm(&nowhere).rejected(1, &["cannot advertise 0.0.0.0"]);
     manager.rswarm(&["join-token", "--rotate", "-q", "worker"]).done();
     node.join(&token, there, here)
-        .refused(1, &["token is invalid or has been rotated", "rswarm join-token worker"]);
+        .rejected(1, &["token is invalid or has been rotated", "rswarm join-token worker"]);
     node.is_untouched("a rotated token");
     assert_eq!(manager.rswarm(&["node", "ls", "-q"]).done().lines().count(), 1, "nobody was taken in");
 
     let token = manager.token("worker");
     node.join(&token, there, here).done();
-    for words in [&["node", "ls"][..], &["service", "create", "rswarm/demo"], &["join-token", "worker"]] {
-        node.rswarm(words).refused(1, &["this node is a worker", "on a manager", "rswarm node promote"]);
+    for message in [&["node", "ls"][..], &["service", "create", "rswarm/demo"], &["join-token", "worker"]] {
+        node.rswarm(message).rejected(1, &["this node is a worker", "on a manager", "rswarm node promote"]);
     }
-    node.join(&token, there, here).refused(1, &["already part of a cluster", "rswarm leave"]);
+    node.join(&token, there, here).rejected(1, &["already part of a cluster", "rswarm leave"]);
 
     let (head, hand) = (manager.node_id(), node.node_id());
-    manager.rswarm(&["node", "rm", &hand]).refused(1, &["not down", "rswarm leave", "--force"]);
-    for words in [&["node", "rm", &head][..], &["node", "rm", "--force", &head], &["node", "demote", &head]] {
-        manager.rswarm(words).refused(1, &["last manager", "promote another"]);
+    manager.rswarm(&["node", "rm", &hand]).rejected(1, &["not down", "rswarm leave", "--force"]);
+    for message in [&["node", "rm", &head][..], &["node", "rm", "--force", &head], &["node", "demote", &head]]
+    {
+        manager.rswarm(message).rejected(1, &["last manager", "promote another"]);
     }
     let name = manager.rswarm(&["status", "--format", "{{.Hostname}}"]).done();
-    manager.rswarm(&["node", "rm", name.trim()]).refused(1, &["ambiguous", &head, &hand]);
-    manager.rswarm(&["node", "promote", "nosuch"]).refused(1, &["no such node: nosuch"]);
-    manager.rswarm(&["node", "inspect", ""]).refused(1, &["the node name is empty"]);
+    manager.rswarm(&["node", "rm", name.trim()]).rejected(1, &["ambiguous", &head, &hand]);
+    manager.rswarm(&["node", "promote", "nosuch"]).rejected(1, &["no such node: nosuch"]);
+    manager.rswarm(&["node", "inspect", ""]).rejected(1, &["the node name is empty"]);
     assert_eq!(manager.rswarm(&["node", "ls", "-q"]).done().lines().count(), 2);
 
     manager.rswarm(&["node", "rm", "--force", &hand]).done();
@@ -137,8 +139,8 @@ fn a_failed_join_leaves_the_node_able_to_join() {
         node.rswarm(&["status", "--format", "{{.Role}}"]).done().trim() == "manager"
             && node.rswarm(&["node", "ls"]).code == 0
     });
-    node.rswarm(&["leave"]).refused(1, &["one of 2 managers", "rswarm node demote", "--force"]);
-    manager.rswarm(&["node", "rm", &hand]).refused(1, &["is a manager", "demote it first", "--force"]);
+    node.rswarm(&["leave"]).rejected(1, &["one of 2 managers", "rswarm node demote", "--force"]);
+    manager.rswarm(&["node", "rm", &hand]).rejected(1, &["is a manager", "demote it first", "--force"]);
     assert_eq!(node.state(), "active");
 }
 
@@ -153,8 +155,8 @@ fn callers_without_the_right_certificate_are_turned_away() {
     use pb::join_client::JoinClient;
     use pb::local_client::LocalClient;
     use pb::raft_client::RaftClient;
-    let Some(room) = Room::open() else { return };
-    let (manager, worker, stranger) = (room.daemon("m"), room.daemon("w"), room.daemon("s"));
+    let Some(sandbox) = Sandbox::open() else { return };
+    let (manager, worker, stranger) = (sandbox.daemon("m"), sandbox.daemon("w"), sandbox.daemon("s"));
     manager.init("127.0.0.1").done();
     stranger.init("127.0.0.3").done();
     let token = manager.token("worker");
@@ -165,7 +167,7 @@ fn callers_without_the_right_certificate_are_turned_away() {
     let digest = token.split('-').nth(2).expect("a digest").to_owned();
 
     let codes = |of: Option<&Identity>| {
-        room.inside(async |_| {
+        sandbox.inside(async |_| {
             let channel = match of {
                 None => dial::joining("127.0.0.1:2377", &digest).await.expect("joiners are let in"),
                 Some(identity) => {
@@ -193,7 +195,7 @@ fn callers_without_the_right_certificate_are_turned_away() {
                     .map(drop),
                 BlobsClient::new(channel).fetch(blob).await.map(drop),
             ]
-            .map(|answer| answer.map_or_else(|status| status.code(), |()| Code::Ok))
+            .map(|response| response.map_or_else(|status| status.code(), |()| Code::Ok))
         })
     };
     use Code::{InvalidArgument, NotFound, PermissionDenied, Unauthenticated, Unavailable};
@@ -219,8 +221,8 @@ fn callers_without_the_right_certificate_are_turned_away() {
 
 #[test]
 fn garbage_on_the_control_port_does_no_harm() {
-    let Some(room) = Room::open() else { return };
-    let manager = room.manager("m");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let manager = sandbox.manager("m");
     let there: SocketAddr = "127.0.0.1:2377".parse().expect("an address");
     let mut seed = 0x9e37_79b9_7f4a_7c15_u64;
     let mut noise = |len: usize| -> Vec<u8> {
@@ -240,7 +242,8 @@ fn garbage_on_the_control_port_does_no_harm() {
         b"\x16\x03\x03\x00\x00",
         b"\x17\x03\x03\x40\x00",
     ];
-    room.netns
+    sandbox
+        .netns
         .run(|| {
             for opening in openings.iter().cycle().take(60) {
                 let mut stream = TcpStream::connect(there).expect("it listens");
@@ -248,10 +251,11 @@ fn garbage_on_the_control_port_does_no_harm() {
                 // The manager closes the connection at the first invalid bytes, so the rest may not arrive.
                 let _ = stream.write_all(opening).and_then(|()| stream.write_all(&noise(20_000)));
                 let _ = stream.shutdown(std::net::Shutdown::Write);
-                let mut answer = Vec::new();
-                let read = stream.take(1 << 20).read_to_end(&mut answer);
+                let mut response = Vec::new();
+                let read = stream.take(1 << 20).read_to_end(&mut response);
                 assert!(
-                    read.is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock) || answer.len() < 1024
+                    read.is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock)
+                        || response.len() < 1024
                 );
             }
             let socket = UdpSocket::bind("127.0.0.9:0").expect("a port");
@@ -263,12 +267,12 @@ fn garbage_on_the_control_port_does_no_harm() {
 
     // More unfinished handshakes than the manager waits for at the same time.
     let open = || (0..300).map(|_| TcpStream::connect(there)).collect::<io::Result<Vec<_>>>();
-    let half_open = room.netns.run(open).expect("the namespace").expect("they connect");
+    let half_open = sandbox.netns.run(open).expect("the namespace").expect("they connect");
     manager.rswarm(&["node", "ls"]).done();
     let token = manager.token("worker");
     let digest = token.split('-').nth(2).expect("a digest");
     let began = Instant::now();
-    room.inside(async |_| {
+    sandbox.inside(async |_| {
         while dial::joining("127.0.0.1:2377", digest).await.is_err() {
             assert!(began.elapsed() < Duration::from_secs(15), "nobody gets in any more");
         }
@@ -281,14 +285,14 @@ fn garbage_on_the_control_port_does_no_harm() {
 
 #[test]
 fn an_invalid_service_is_refused() {
-    let Some(room) = Room::open() else { return };
-    let node = room.manager("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
     let create = |words: &[&str]| node.rswarm(&[&["service", "create", "--detach"], words].concat());
     create(&["--name", "web", "--publish", "8080:80", "--replicas", "0", "rswarm/demo"]).done();
     let listed = || node.rswarm(&["service", "ls", "--format", "{{.ID}} {{.Name}}"]).done();
     let before = listed();
 
-    for (words, said) in [
+    for (words, output) in [
         (&["--mount", "type=bind,dst=/x"][..], &["type=bind", "source= is missing"][..]),
         (&["--mount", "type=bind,src=/x"], &["target= is missing"]),
         (&["--mount", "type=bind,src=rel,dst=/x"], &["`rel`", "absolute"]),
@@ -305,18 +309,18 @@ fn an_invalid_service_is_refused() {
         (&["--constraint", "foo.bar==x"], &["foo.bar", "node.labels.KEY"]),
         (&["--bogus"], &["--bogus"]),
     ] {
-        create(&[words, &["--name", "new", "rswarm/demo"]].concat()).refused(2, said);
+        create(&[words, &["--name", "new", "rswarm/demo"]].concat()).rejected(2, output);
     }
-    node.rswarm(&["service", "scale", "web=x"]).refused(2, &["SERVICE=REPLICAS"]);
-    node.rswarm(&["serivce", "ls"]).refused(2, &["serivce", "service"]);
+    node.rswarm(&["service", "scale", "web=x"]).rejected(2, &["SERVICE=REPLICAS"]);
+    node.rswarm(&["serivce", "ls"]).rejected(2, &["serivce", "service"]);
     node.rswarm(&["network", "create", "--subnet", "10.0.0.0/99", "b"])
-        .refused(2, &["10.0.0.0/99", "subnet"]);
+        .rejected(2, &["10.0.0.0/99", "subnet"]);
 
     let long = "a".repeat(64);
     for name in ["", "a b", "a.b", "x/y", "-x", "x-", "Ünï", &long] {
-        create(&[&format!("--name={name}"), "rswarm/demo"]).refused(1, &["service name", "1 to 63 letters"]);
+        create(&[&format!("--name={name}"), "rswarm/demo"]).rejected(1, &["service name", "1 to 63 letters"]);
     }
-    for (words, said) in [
+    for (words, output) in [
         (&["rswarm/demo", "--name=web"][..], &["web", "already exists"][..]),
         (&["--publish", "8080:80"], &["8080", "in use by service web"]),
         (&["--publish", "81:80", "--publish", "81:82"], &["81", "duplicate port"]),
@@ -332,15 +336,15 @@ fn an_invalid_service_is_refused() {
         } else {
             [&["--name", "new"], words, &["rswarm/demo"]].concat()
         };
-        create(&words).refused(1, said);
+        create(&words).rejected(1, output);
     }
     for words in
         [&["ps", "wbe"][..], &["rm", "wbe"], &["inspect", "wbe"], &["logs", "wbe"], &["scale", "wbe=2"]]
     {
         node.rswarm(&[&["service"], words].concat())
-            .refused(1, &["no such service", "wbe", "did you mean `web`?"]);
+            .rejected(1, &["no such service", "wbe", "did you mean `web`?"]);
     }
-    node.rswarm(&["network", "rm", "nosuch"]).refused(1, &["no such network", "nosuch"]);
+    node.rswarm(&["network", "rm", "nosuch"]).rejected(1, &["no such network", "nosuch"]);
     assert_eq!(node.rswarm(&["network", "rm", "--force", "nosuch"]).done(), "");
     assert_eq!(listed(), before);
 
@@ -351,15 +355,15 @@ fn an_invalid_service_is_refused() {
     let mut initials: Vec<String> = listed().lines().map(|line| line[..1].to_owned()).collect();
     initials.sort();
     let twice = initials.windows(2).find(|pair| pair[0] == pair[1]).expect("two alike")[0].clone();
-    node.rswarm(&["service", "rm", &twice]).refused(1, &["ambiguous", "use a longer id"]);
+    node.rswarm(&["service", "rm", &twice]).rejected(1, &["ambiguous", "use a longer id"]);
     assert_eq!(listed().lines().count(), 5);
 }
 
 #[test]
 fn a_task_that_cannot_run_says_why() {
-    let Some(room) = Room::open() else { return };
-    let node = room.manager("n1");
-    for (name, words, said) in [
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
+    for (name, words, output) in [
         (
             "nowhere",
             ["--constraint", "node.labels.disk==ssd"],
@@ -370,22 +374,22 @@ fn a_task_that_cannot_run_says_why() {
     ] {
         let create =
             ["service", "create", "-q", "--timeout", "2s", "--name", name, words[0], words[1], "rswarm/demo"];
-        node.rswarm(&create).refused(6, &[name, "pending", "no suitable node", said, "rswarm service ps"]);
+        node.rswarm(&create).rejected(6, &[name, "pending", "no suitable node", output, "rswarm service ps"]);
         let tasks = node.rswarm(&["service", "ps", "--no-trunc", name]).done();
-        assert!(tasks.contains("Pending") && tasks.contains(said), "{tasks}");
+        assert!(tasks.contains("Pending") && tasks.contains(output), "{tasks}");
         let status = node.rswarm(&["status"]).done();
         assert!(status.contains(&format!("{name}.1 is pending")), "{status}");
     }
     // No registry listens at this address, which has the same effect as a registry without the image.
     let image = "127.0.0.1:9/nosuch:1";
     let create = ["service", "create", "-q", "--name", "noimage", "--restart-condition", "none", image];
-    node.rswarm(&create).refused(3, &["noimage", "cannot pull", image, "rswarm service logs noimage"]);
-    node.rswarm(&["image", "pull", image]).refused(1, &["cannot pull", image]);
-    node.rswarm(&["image", "pull", "b!d"]).refused(1, &["b!d", "not an image name"]);
-    node.rswarm(&["image", "rm", "nosuch"]).refused(1, &["nosuch", "no image"]);
+    node.rswarm(&create).rejected(3, &["noimage", "cannot pull", image, "rswarm service logs noimage"]);
+    node.rswarm(&["image", "pull", image]).rejected(1, &["cannot pull", image]);
+    node.rswarm(&["image", "pull", "b!d"]).rejected(1, &["b!d", "not an image name"]);
+    node.rswarm(&["image", "rm", "nosuch"]).rejected(1, &["nosuch", "no image"]);
     let create = ["service", "create", "-q", "--name", "nomount", "--restart-condition", "none", "--mount"];
     let mount = ["type=bind,src=/nonexistent/dir,dst=/x", "rswarm/demo"];
-    node.rswarm(&[&create[..], &mount].concat()).refused(3, &["nomount", "/nonexistent/dir"]);
+    node.rswarm(&[&create[..], &mount].concat()).rejected(3, &["nomount", "/nonexistent/dir"]);
 }
 
 // ---- images ----
@@ -426,13 +430,13 @@ fn image(name: &str, layer: &[u8], diff_id: Option<&str>) -> Vec<u8> {
 
 #[test]
 fn a_hostile_archive_is_refused() {
-    let Some(room) = Room::open() else { return };
-    let node = room.daemon("n1");
-    let outside = room.path("outside");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.daemon("n1");
+    let outside = sandbox.path("outside");
     fs::create_dir(&outside).expect("a directory");
     let outside = outside.to_str().expect("a readable path");
     let load = |bytes: &[u8]| {
-        let path = room.path("image.tar");
+        let path = sandbox.path("image.tar");
         fs::write(&path, bytes).expect("a file");
         node.rswarm(&["image", "load", "-i", path.to_str().expect("a readable path")])
     };
@@ -442,7 +446,7 @@ fn a_hostile_archive_is_refused() {
     let link = |path: &str, to: &str| entry(EntryType::Symlink, path, to, b"");
 
     let good = image("good:1", &archive(&[file("bin/x")]), None);
-    for (what, bytes, said) in [
+    for (what, bytes, output) in [
         ("nothing", vec![], &["cannot load the archive", "empty"][..]),
         ("text", b"hello, this is no archive".repeat(100), &["cannot load the archive", "not a tar archive"]),
         ("a cut archive", good[..good.len() / 2].to_vec(), &["cannot load the archive"]),
@@ -470,13 +474,13 @@ fn a_hostile_archive_is_refused() {
         ),
     ] {
         let ran = load(&bytes);
-        ran.refused(1, said);
+        ran.rejected(1, output);
         assert_eq!(listed(), before, "{what}");
         assert_eq!(fs::read_dir(outside).expect("it is there").count(), 0, "{what} got out");
         let left = fs::read_dir(node.state.join("images/tmp")).expect("it is there").count();
         assert_eq!(left, 0, "{what} is left");
     }
-    node.rswarm(&["image", "load", "-i", "/nonexistent"]).refused(1, &["/nonexistent"]);
+    node.rswarm(&["image", "load", "-i", "/nonexistent"]).rejected(1, &["/nonexistent"]);
     load(&good).done();
     assert!(listed().contains("good"), "{}", listed());
 }
@@ -485,8 +489,8 @@ fn a_hostile_archive_is_refused() {
 
 #[test]
 fn a_daemon_that_a_failed_command_started_is_stopped_again() {
-    let Some(room) = Room::open() else { return };
-    let node = room.machine("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.machine("n1");
     let init = |state: &Path, advertise: &str| {
         let state = state.to_str().expect("a readable path");
         node.rswarm(&[
@@ -499,23 +503,23 @@ fn a_daemon_that_a_failed_command_started_is_stopped_again() {
             advertise,
         ])
     };
-    init(&node.state, "0.0.0.0").refused(1, &["cannot advertise 0.0.0.0"]);
-    assert!(room.processes().is_empty(), "{:?}", room.processes());
+    init(&node.state, "0.0.0.0").rejected(1, &["cannot advertise 0.0.0.0"]);
+    assert!(sandbox.processes().is_empty(), "{:?}", sandbox.processes());
     assert!(!node.identity().exists() && !node.socket().exists());
-    node.rswarm(&["node", "ls"]).refused(1, &["no rswarm daemon is listening", "rswarm init", "--socket"]);
+    node.rswarm(&["node", "ls"]).rejected(1, &["no rswarm daemon is listening", "rswarm init", "--socket"]);
 
-    let file = room.path("file");
+    let file = sandbox.path("file");
     fs::write(&file, "").expect("a file");
     init(&file, "127.0.0.1")
-        .refused(1, &["state directory", file.to_str().expect("readable"), "File exists"]);
+        .rejected(1, &["state directory", file.to_str().expect("readable"), "File exists"]);
 
-    let sealed = room.path("sealed");
+    let sealed = sandbox.path("sealed");
     fs::create_dir(&sealed).expect("a directory");
     mount(Some(&sealed), &sealed, None::<&str>, MsFlags::MS_BIND, None::<&str>).expect("a bind mount");
     let read_only = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
     mount(None::<&str>, &sealed, None::<&str>, read_only, None::<&str>).expect("it becomes read-only");
     for state in [&sealed, &sealed.join("deeper")] {
-        init(state, "127.0.0.1").refused(1, &[state.to_str().expect("readable"), "Read-only file system"]);
+        init(state, "127.0.0.1").rejected(1, &[state.to_str().expect("readable"), "Read-only file system"]);
     }
     let output = Command::new(env!("CARGO_BIN_EXE_rswarm"))
         .args(["daemon", "--config", "/nonexistent", "--socket"])
@@ -524,26 +528,26 @@ fn a_daemon_that_a_failed_command_started_is_stopped_again() {
         .arg(&sealed)
         .output()
         .expect("the binary runs");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(1) && said.contains("Read-only file system"), "{said}");
-    assert!(room.processes().is_empty(), "{:?}", room.processes());
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(1) && message.contains("Read-only file system"), "{message}");
+    assert!(sandbox.processes().is_empty(), "{:?}", sandbox.processes());
 
     // The same command works with a directory that can be written to.
     init(&node.state, "127.0.0.1").done();
     node.rswarm(&["node", "ls"]).done();
-    assert_eq!(room.processes().len(), 1);
+    assert_eq!(sandbox.processes().len(), 1);
 }
 
 #[test]
 fn two_daemons_do_not_share() {
-    let Some(room) = Room::open() else { return };
-    let node = room.daemon("n1");
-    let other = room.machine("n2");
-    let tell = |mut command: Command, said: &[&str]| {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.daemon("n1");
+    let other = sandbox.machine("n2");
+    let tell = |mut command: Command, text: &[&str]| {
         let output = command.output().expect("the binary runs");
-        let words = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(1), "{words}");
-        assert!(said.iter().all(|part| words.contains(part)), "{words}");
+        let message = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{message}");
+        assert!(text.iter().all(|part| message.contains(part)), "{message}");
     };
     let daemon = |socket: &Path, state: &Path, run: &Path| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_rswarm"));
@@ -551,11 +555,11 @@ fn two_daemons_do_not_share() {
         command.arg("--state-dir").arg(state).arg("--run-dir").arg(run);
         command
     };
-    let (mine, theirs) = (room.path("n1"), room.path("n2"));
+    let (mine, theirs) = (sandbox.path("n1"), sandbox.path("n2"));
     tell(daemon(&other.socket(), &node.state, &theirs), &["another daemon uses the state", "--state-dir"]);
     tell(daemon(&other.socket(), &other.state, &mine), &["another daemon uses the run", "--run-dir"]);
     tell(daemon(&node.socket(), &other.state, &theirs), &["another daemon is listening on", "--socket"]);
-    let config = room.path("config");
+    let config = sandbox.path("config");
     fs::write(&config, "state-dri = '/x'").expect("a file");
     let mut command = Command::new(env!("CARGO_BIN_EXE_rswarm"));
     command.args(["daemon", "--config"]).arg(&config);
@@ -565,8 +569,8 @@ fn two_daemons_do_not_share() {
 
 #[test]
 fn a_damaged_identity_is_reported_and_can_be_given_up() {
-    let Some(room) = Room::open() else { return };
-    let mut node = room.manager("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut node = sandbox.manager("n1");
     node.stop();
     let sound = fs::read_to_string(node.identity()).expect("an identity");
     let place = node.identity();
@@ -584,9 +588,9 @@ fn a_damaged_identity_is_reported_and_can_be_given_up() {
         let status = node.rswarm(&["status"]).done();
         assert!(status.contains("has failed") && status.contains(place), "{what}: {status}");
         assert!(status.contains("rswarm leave --force"), "{what}: {status}");
-        node.rswarm(&["node", "ls"]).refused(1, &[place, "rswarm leave --force"]);
-        node.init("127.0.0.1").refused(1, &["already part of a cluster", "rswarm leave --force"]);
-        node.rswarm(&["leave"]).refused(1, &["--force"]);
+        node.rswarm(&["node", "ls"]).rejected(1, &[place, "rswarm leave --force"]);
+        node.init("127.0.0.1").rejected(1, &["already part of a cluster", "rswarm leave --force"]);
+        node.rswarm(&["leave"]).rejected(1, &["--force"]);
         assert_eq!(fs::read_to_string(place).expect("it stays"), text, "{what}");
         node.stop();
     }
@@ -594,9 +598,9 @@ fn a_damaged_identity_is_reported_and_can_be_given_up() {
 
     // A temporary problem needs no action by the user: the daemon continues when the port is free again.
     let taken =
-        room.netns.run(|| TcpListener::bind("127.0.0.1:2377")).expect("a namespace").expect("a free port");
+        sandbox.netns.run(|| TcpListener::bind("127.0.0.1:2377")).expect("a namespace").expect("a free port");
     node.start();
-    node.rswarm(&["node", "ls"]).refused(1, &["127.0.0.1:2377", "in use"]);
+    node.rswarm(&["node", "ls"]).rejected(1, &["127.0.0.1:2377", "in use"]);
     drop(taken);
     node.until("it takes part again", |node| node.state() == "active");
     node.rswarm(&["node", "ls"]).done();
@@ -608,7 +612,7 @@ fn a_damaged_identity_is_reported_and_can_be_given_up() {
         }
     }
     node.start();
-    node.rswarm(&["node", "ls"]).refused(1, &["log", "rswarm leave --force"]);
+    node.rswarm(&["node", "ls"]).rejected(1, &["log", "rswarm leave --force"]);
     node.rswarm(&["leave", "--force"]).done();
     node.is_untouched("giving up");
     node.init("127.0.0.1").done();
@@ -616,9 +620,9 @@ fn a_damaged_identity_is_reported_and_can_be_given_up() {
 
 #[test]
 fn a_daemon_recovers_from_a_full_disk() {
-    let Some(room) = Room::open() else { return };
-    let mut node = room.machine("n1");
-    let disk = room.path("disk");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut node = sandbox.machine("n1");
+    let disk = sandbox.path("disk");
     fs::create_dir(&disk).expect("a directory");
     let tmpfs =
         |size| mount(Some("tmpfs"), &disk, Some("tmpfs"), MsFlags::empty(), Some(size)).expect("a tmpfs");
@@ -632,15 +636,15 @@ fn a_daemon_recovers_from_a_full_disk() {
     let state = disk.join("state");
     let words = ["init", "--state-dir", state.to_str().expect("readable"), "--advertise-addr", "127.0.0.1"];
     let ran = node.rswarm(&words);
-    ran.refused(1, &["No space left", state.to_str().expect("readable")]);
-    assert!(room.processes().is_empty(), "{:?}", room.processes());
+    ran.rejected(1, &["No space left", state.to_str().expect("readable")]);
+    assert!(sandbox.processes().is_empty(), "{:?}", sandbox.processes());
     umount2(&disk, MntFlags::MNT_DETACH).expect("it is a mount");
 
     tmpfs("size=192m");
     node.state = state;
     node.start();
     fill();
-    node.init("127.0.0.1").refused(1, &["No space left", node.state.to_str().expect("readable")]);
+    node.init("127.0.0.1").rejected(1, &["No space left", node.state.to_str().expect("readable")]);
     node.is_untouched("a full disk");
     relieve();
     node.init("127.0.0.1").done();
@@ -661,16 +665,16 @@ fn a_daemon_recovers_from_a_full_disk() {
 
 #[test]
 fn a_manager_with_a_full_log_still_reads_and_recovers_by_itself() {
-    let Some(room) = Room::open() else { return };
-    let mut node = room.machine("n1");
-    let disk = room.path("disk");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut node = sandbox.machine("n1");
+    let disk = sandbox.path("disk");
     fs::create_dir(&disk).expect("a directory");
     mount(Some("tmpfs"), &disk, Some("tmpfs"), MsFlags::empty(), Some("size=512m")).expect("a tmpfs");
     node.state = disk.join("state");
     node.start();
     node.init("127.0.0.1").done();
     node.rswarm(&["service", "create", "-q", "--name", "web", "rswarm/demo"]).done();
-    let containers = room.processes();
+    let containers = sandbox.processes();
 
     let mut ballast = File::create(disk.join("ballast")).expect("a file");
     while ballast.write(&[0; 4096]).is_ok_and(|written| written > 0) {}
@@ -681,19 +685,19 @@ fn a_manager_with_a_full_log_still_reads_and_recovers_by_itself() {
         ["A", "B", "C", "D", "E", "F", "G", "H"].map(|name| format!("{name}={}", "x".repeat(100_000)));
     let mut words = vec!["service", "update", "--detach", "web"];
     words.extend(large.iter().flat_map(|large| ["--label-add", large.as_str()]));
-    let refused = (0..60).find_map(|number| {
+    let rejected = (0..60).find_map(|number| {
         let number = format!("number={number}");
         let ran = node.rswarm(&[&words[..], &["--label-add", &number]].concat());
         (ran.code != 0).then_some(ran)
     });
     let log = node.state.join("raft").display().to_string();
-    refused
+    rejected
         .expect("sixty large changes do not fit")
-        .refused(1, &["no space left", &log, "rswarm image prune"]);
+        .rejected(1, &["no space left", &log, "rswarm image prune"]);
     let status = node.rswarm(&["status"]).done();
     assert!(status.contains("no room for its log") && status.contains(&log), "{status}");
     assert!(node.rswarm(&["service", "ls"]).done().contains("web"), "reads are answered");
-    let now = room.processes();
+    let now = sandbox.processes();
     assert!(
         containers.iter().all(|pid| now.contains(pid)),
         "daemon and container go on: {containers:?}, {now:?}"
@@ -710,21 +714,21 @@ fn a_manager_with_a_full_log_still_reads_and_recovers_by_itself() {
 
 #[test]
 fn a_registry_without_credentials_rejects_the_task_in_its_own_words() {
-    let Some(room) = Room::open() else { return };
-    let registry = room.netns.run(Registry::start).expect("the namespace is there");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
     registry.offer("vault/web", "1", &[Layer::new().file("a", "").end()]);
     registry.guard(Door::Basic("Basic dTpw".into()));
-    let node = room.manager("n1");
-    let (host, words) = (registry.address.to_string(), "authentication required for the vault");
+    let node = sandbox.manager("n1");
+    let (host, message) = (registry.address.to_string(), "authentication required for the vault");
     let image = format!("{host}/vault/web:1");
     let create = ["service", "create", "-q", "--name", "vault", "--restart-condition", "none", &image];
-    node.rswarm(&create).refused(3, &["vault", words, &host]);
+    node.rswarm(&create).rejected(3, &["vault", message, &host]);
     let tasks = node.rswarm(&["service", "ps", "--no-trunc", "vault"]).done();
-    assert!(tasks.contains("Rejected") && tasks.contains(words), "{tasks}");
+    assert!(tasks.contains("Rejected") && tasks.contains(message), "{tasks}");
     node.rswarm(&["image", "pull", &image])
-        .refused(1, &["cannot pull", words, &format!("rswarm login {host}")]);
+        .rejected(1, &["cannot pull", message, &format!("rswarm login {host}")]);
 
-    node.rswarm(&["login", "-u", "u", "-p", "wrong", &host]).refused(1, &["cannot log in", &host, words]);
+    node.rswarm(&["login", "-u", "u", "-p", "wrong", &host]).rejected(1, &["cannot log in", &host, message]);
     node.rswarm(&["login", "-u", "u", "-p", "p", &host]).done();
     node.rswarm(&["image", "pull", &image]).done();
     assert!(node.rswarm(&["logout", &host]).done().contains("Removing login credentials"));
@@ -733,8 +737,8 @@ fn a_registry_without_credentials_rejects_the_task_in_its_own_words() {
 
 #[test]
 fn a_volume_on_another_file_system_is_mounted_for_its_tasks_alone() {
-    let Some(room) = Room::open() else { return };
-    let node = room.manager("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
     let files = tempfile::tempdir().expect("a directory");
     fs::write(files.path().join("file"), "theirs").expect("it is writable");
     let device = format!("device={}", files.path().display());
@@ -749,7 +753,7 @@ fn a_volume_on_another_file_system_is_mounted_for_its_tasks_alone() {
     let here = fs::read_to_string("/proc/self/mounts").expect("proc is mounted");
     assert!(!here.contains("/mounts/"), "nothing stays mounted outside: {here}");
     assert_eq!(node.rswarm(&["volume", "inspect", "-f", "{{.Options.type}}", "memory"]).done(), "tmpfs\n");
-    node.rswarm(&["volume", "snapshot", "files", "one"]).refused(1, &["take the snapshot there"]);
+    node.rswarm(&["volume", "snapshot", "files", "one"]).rejected(1, &["take the snapshot there"]);
 
     let gone = "src=gone,dst=/gone,volume-opt=type=none,volume-opt=device=/nosuch,volume-opt=o=bind";
     let create = ["service", "create", "-d", "--name", "sad", "--restart-condition", "none", "--mount", gone];
@@ -768,8 +772,8 @@ fn a_volume_on_another_file_system_is_mounted_for_its_tasks_alone() {
 
 #[test]
 fn files_are_copied_out_of_the_volumes_of_a_task_that_has_ended() {
-    let Some(room) = Room::open() else { return };
-    let node = room.manager("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
     let elsewhere = tempfile::tempdir().expect("a directory");
     fs::write(elsewhere.path().join("file"), "theirs").expect("it is writable");
     let device = format!("device={}", elsewhere.path().display());
@@ -796,8 +800,8 @@ fn files_are_copied_out_of_the_volumes_of_a_task_that_has_ended() {
 
 #[test]
 fn a_volume_outlives_its_tasks_and_is_not_removed_while_in_use() {
-    let Some(room) = Room::open() else { return };
-    let mut node = room.manager("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut node = sandbox.manager("n1");
     node.rswarm(&["volume", "create", "--label", "tier=db", "data"]).done();
     let mounts =
         ["--mount", "type=volume,src=data,dst=/data", "--mount", "src=own-{{.Task.Slot}},dst=/own,ro"];
@@ -809,11 +813,11 @@ fn a_volume_outlives_its_tasks_and_is_not_removed_while_in_use() {
     fs::write(&file, "kept").expect("the volume is a directory");
 
     let in_use = |node: &Node<'_>| {
-        node.rswarm(&["volume", "rm", "data"]).refused(1, &["cannot remove `data`", "is used by db.1"]);
+        node.rswarm(&["volume", "rm", "data"]).rejected(1, &["cannot remove `data`", "is used by db.1"]);
     };
     in_use(&node);
     node.rswarm(&["volume", "snapshot", "data", "first"]).done();
-    node.rswarm(&["volume", "restore", "data", "first"]).refused(1, &["is used by db.1"]);
+    node.rswarm(&["volume", "restore", "data", "first"]).rejected(1, &["is used by db.1"]);
     node.stop();
     node.start();
     in_use(&node);
@@ -827,12 +831,12 @@ fn a_volume_outlives_its_tasks_and_is_not_removed_while_in_use() {
     assert_eq!(fs::read_to_string(&file).expect("it outlives the task"), "kept");
     fs::write(&file, "changed").expect("it is there");
     node.rswarm(&["volume", "restore", "data", "second"])
-        .refused(1, &["no snapshot `second`", "available: first"]);
+        .rejected(1, &["no snapshot `second`", "available: first"]);
     node.rswarm(&["volume", "restore", "data", "first"]).done();
     assert_eq!(fs::read_to_string(&file).expect("it was copied"), "kept");
     node.rswarm(&["volume", "prune", "--force", "--all", "--filter", "label=tier"]).done();
     assert_eq!(node.rswarm(&["volume", "ls", "-q"]).done(), "own-1\n");
-    node.rswarm(&["volume", "rm", "nosuch"]).refused(1, &["no volume `nosuch`"]);
-    node.rswarm(&["volume", "create", "../x"]).refused(1, &["invalid volume name"]);
+    node.rswarm(&["volume", "rm", "nosuch"]).rejected(1, &["no volume `nosuch`"]);
+    node.rswarm(&["volume", "create", "../x"]).rejected(1, &["invalid volume name"]);
     assert_eq!(node.rswarm(&["volume", "create", "--name", "scripted"]).done(), "scripted\n");
 }

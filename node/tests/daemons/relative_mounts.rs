@@ -1,6 +1,6 @@
 //! Relative bind mounts on real daemons: uploads, merges, conflicts and imports.
 
-use crate::room::{Node, Ran, Room, cluster};
+use crate::sandbox::{Node, Ran, Sandbox, cluster};
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ struct Project<'node, 'room> {
 
 impl<'node, 'room> Project<'node, 'room> {
     fn new(manager: &'node Node<'room>, runner: &'node Node<'room>, mounts: &str) -> Self {
-        let project = Self { manager, runner, directory: manager.room.path("shop") };
+        let project = Self { manager, runner, directory: manager.sandbox.path("shop") };
         let placement = format!("placement: {{constraints: ['node.id=={}']}}", runner.node_id());
         let deploy = format!("deploy: {{update_config: {{monitor: 100ms}}, {placement}}}");
         project.write(
@@ -64,8 +64,8 @@ impl<'node, 'room> Project<'node, 'room> {
 
 #[test]
 fn edits_arrive_generated_files_survive_and_a_conflict_changes_nothing() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 1);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 1);
     let shop = Project::new(&nodes[0], &nodes[1], "'.:/code', './data:/data'");
     for (name, text) in
         [("app.py", "1"), ("old.py", "1"), ("settings", "1"), ("data/seed", "1"), ("x.log", "1")]
@@ -100,7 +100,7 @@ fn edits_arrive_generated_files_survive_and_a_conflict_changes_nothing() {
     shop.write("settings", "project");
     let process = shop.inside("/");
     for command in ["up --dry-run", "up"] {
-        shop.run(command).refused(1, &["changed both", ": settings;", "--on-conflict=keep"]);
+        shop.run(command).rejected(1, &["changed both", ": settings;", "--on-conflict=keep"]);
     }
     assert_eq!((shop.inside("/"), shop.read("/code/app.py")), (process, "2".to_owned()));
     shop.run("up --on-conflict=keep").done();
@@ -130,8 +130,8 @@ fn edits_arrive_generated_files_survive_and_a_conflict_changes_nothing() {
 
 #[test]
 fn modes_and_owners_survive_and_an_empty_file_keeps_the_containers_writes() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 1);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 1);
     let mounts =
         "'./acme.json:/acme.json', './conf:/conf:ro', /conf/cache, './key:/key:ro', './empty:/empty:ro'";
     let shop = Project::new(&nodes[0], &nodes[1], mounts);
@@ -159,8 +159,8 @@ fn modes_and_owners_survive_and_an_empty_file_keeps_the_containers_writes() {
 
 #[test]
 fn uploads_outlive_the_manager_that_received_them() {
-    let Some(room) = Room::open() else { return };
-    let mut nodes = cluster(&room, 3, 1);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut nodes = cluster(&sandbox, 3, 1);
     let first = Project::new(&nodes[0], &nodes[0], "'./conf:/conf:ro'");
     first.write("conf/site", "1");
     first.run("up").done();
@@ -177,15 +177,15 @@ fn uploads_outlive_the_manager_that_received_them() {
 
 #[test]
 fn a_large_directory_is_imported_once_and_adds_little_to_the_log() {
-    let Some(room) = Room::open() else { return };
-    let node = room.manager("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
     let shop = Project::new(&node, &node, "'./pgdata:/pgdata'");
     shop.write("pgdata/PG_VERSION", "17");
     let table = File::create(shop.directory.join("pgdata/table")).expect("a file");
     table.write_all_at(b"row", 20 << 30).expect("a sparse file");
     drop(table);
     shop.run("up")
-        .refused(1, &["exceeds the limit of 1 GiB", "`rswarm volume import shop_path.pgdata ./pgdata`"]);
+        .rejected(1, &["exceeds the limit of 1 GiB", "`rswarm volume import shop_path.pgdata ./pgdata`"]);
 
     // An interrupted import has left a part of the files.
     let partial = node.state.join("volumes/.import/shop_path.pgdata/_data");
@@ -224,8 +224,8 @@ fn written(directory: &Path) -> usize {
 
 #[test]
 fn a_change_of_the_mounts_does_not_hide_the_containers_files() {
-    let Some(room) = Room::open() else { return };
-    let node = room.manager("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
     let with = |mounts: &str| Project::new(&node, &node, mounts);
     let shop = with("'./data:/data'");
     shop.write("data/db/seed", "1");
@@ -234,22 +234,22 @@ fn a_change_of_the_mounts_does_not_hide_the_containers_files() {
 
     assert!(with("'./data:/data:ro'").run("up").err.contains("stays in volume shop_path.data"));
     assert_eq!(shop.read("/data/db/row"), "1");
-    with("'./data/db:/db'").run("up").refused(1, &["without the files in volume shop_path.data: db/row"]);
+    with("'./data/db:/db'").run("up").rejected(1, &["without the files in volume shop_path.data: db/row"]);
     with("'./data:/data', './data/new:/new'").run("up").done();
     shop.write_inside("/data/new/photo", "1");
     node.rswarm(&["stack", "rollback", "shop"]).done();
     assert_eq!(["/data/new/photo", "/new/photo"].map(|it| shop.read(it)), ["1", "NotFound"]);
     std::os::unix::fs::symlink("data", shop.directory.join("link")).expect("a link");
-    with("'./data:/data', './link:/link'").run("up").refused(1, &["are the same path"]);
+    with("'./data:/data', './link:/link'").run("up").rejected(1, &["are the same path"]);
 
     let renamed = "services: {db: {image: rswarm/demo, volumes: ['./db:/data']}}";
     shop.write("compose.yaml", renamed);
-    shop.run("up --remove-orphans").refused(1, &["without the files in volume shop_path.data"]);
+    shop.run("up --remove-orphans").rejected(1, &["without the files in volume shop_path.data"]);
     fs::rename(shop.directory.join("data"), shop.directory.join("storage")).expect("a directory");
     with("'./storage:/data'")
         .run("up")
-        .refused(1, &["export shop_path.data | rswarm volume import shop_path.storage -"]);
-    let archive = room.path("data.tar").display().to_string();
+        .rejected(1, &["export shop_path.data | rswarm volume import shop_path.storage -"]);
+    let archive = sandbox.path("data.tar").display().to_string();
     let exported = node.rswarm(&["volume", "export", "shop_path.data", "-o", &archive]);
     assert!(exported.code == 0 && exported.err.contains("shop_path.data.new"), "{}", exported.err);
     node.rswarm(&["volume", "import", "shop_path.storage", &archive]).done();
@@ -266,8 +266,8 @@ fn a_change_of_the_mounts_does_not_hide_the_containers_files() {
 
 #[test]
 fn another_checkout_keeps_owners_modes_and_ignored_files() {
-    let Some(room) = Room::open() else { return };
-    let node = room.manager("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
     let checkout = || {
         let shop = Project::new(&node, &node, "'./config:/config', './certs:/certs:ro'");
         for (name, text) in [(".gitignore", "*.key\n"), ("config/app", "1"), ("certs/site.crt", "1")] {
@@ -281,7 +281,7 @@ fn another_checkout_keeps_owners_modes_and_ignored_files() {
     chown(shop.directory.join("config"), Some(1000), Some(1000)).expect("an owner");
     shop.run("up").done();
 
-    fs::rename(&shop.directory, room.path("laptop")).expect("a directory");
+    fs::rename(&shop.directory, sandbox.path("laptop")).expect("a directory");
     let deployed = checkout().run("up");
     assert!(deployed.err.contains("missing from this one: site.key"), "{}", deployed.err);
     assert!(deployed.done().contains("service shop_web unchanged"));

@@ -1,7 +1,7 @@
 //! A manager's state directory and a backup, as the binary of commit b9d63a4a wrote them. They hold a stack with two
 //! releases, a secret, a config, routes and gateway settings. The JSON files are what that binary printed about them.
 
-use crate::room::{Node, Room};
+use crate::sandbox::{Node, Sandbox};
 use serde_json::Value;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -39,9 +39,9 @@ fn assert_intact(node: &Node<'_>) {
     }
     node.rswarm(&["service", "scale", "-q", "plain=1"]).done();
     node.until("the route works", |node| {
-        node.room.exchange(80, "GET /", "b.test").starts_with("HTTP/1.1 200")
+        node.sandbox.exchange(80, "GET /", "b.test").starts_with("HTTP/1.1 200")
     });
-    let copy = node.room.path("password");
+    let copy = node.sandbox.path("password");
     node.rswarm(&["cp", "plain.1:/run/secrets/shop_password", copy.to_str().expect("a path")]).done();
     assert_eq!(fs::read_to_string(copy).expect("the copy"), "hunter2");
     node.rswarm(&["stack", "rollback", "-d", "shop"]).done();
@@ -51,8 +51,8 @@ fn assert_intact(node: &Node<'_>) {
 
 #[test]
 fn the_state_directory_of_b9d63a4a_opens_intact() {
-    let Some(room) = Room::open() else { return };
-    let mut node = room.machine("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut node = sandbox.machine("n1");
     let archive = flate2::read::GzDecoder::new(File::open(stored("state.tar.gz")).expect("a stored file"));
     tar::Archive::new(archive).unpack(&node.state).expect("the archive unpacks");
     node.start();
@@ -62,8 +62,8 @@ fn the_state_directory_of_b9d63a4a_opens_intact() {
 
 #[test]
 fn a_backup_of_b9d63a4a_is_restored_intact() {
-    let Some(room) = Room::open() else { return };
-    let node = room.daemon("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.daemon("n1");
     let [backup, passphrase] =
         ["cluster.backup", "passphrase"].map(|name| stored(name).display().to_string());
     node.rswarm(&["restore", &backup, "--passphrase-file", &passphrase, "--listen-addr", "127.0.0.2:2377"])

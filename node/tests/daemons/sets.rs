@@ -1,7 +1,7 @@
 //! Sets of declared objects on real daemons: applied as a whole, rehearsed, planned, repeated, pruned, rolled back and
 //! removed.
 
-use crate::room::{Node, Room, cluster};
+use crate::sandbox::{Node, Sandbox, cluster};
 use rswarm_control::admission::{DeclaredService, DeclaredSet, Joined, NetworkSpec};
 use rswarm_control::model::{ContainerSpec, Release, ServiceSpec};
 use rswarm_proto::headers::REQUEST_ID;
@@ -27,12 +27,12 @@ fn shop(services: Vec<DeclaredService>) -> pb::DeclaredSet {
 }
 
 fn apply(node: &Node<'_>, set: pb::DeclaredSet) -> Result<Vec<String>, String> {
-    let answer = node.ask(async |mut client| client.control.apply_set(set).await);
-    let answer = answer.map_err(|status| status.message().to_owned())?.into_inner();
-    let told = |object: &pb::apply_set_response::Object| {
+    let response = node.ask(async |mut client| client.control.apply_set(set).await);
+    let response = response.map_err(|status| status.message().to_owned())?.into_inner();
+    let output = |object: &pb::apply_set_response::Object| {
         format!("{} {} {}", object.kind, object.name, object.done().as_str_name())
     };
-    Ok(answer.objects.iter().map(told).collect())
+    Ok(response.objects.iter().map(output).collect())
 }
 
 fn names(node: &Node<'_>, kind: &str) -> Vec<String> {
@@ -41,8 +41,8 @@ fn names(node: &Node<'_>, kind: &str) -> Vec<String> {
 
 #[test]
 fn a_set_is_rehearsed_applied_and_pruned_as_a_whole() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 2, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 2, 0);
     // The second node forwards the requests to the leader.
     let node = &nodes[1];
     let set = shop(vec![service("shop_db", "rswarm/demo", &[]), service("shop_web", "rswarm/demo", &[])]);
@@ -54,9 +54,9 @@ fn a_set_is_rehearsed_applied_and_pruned_as_a_whole() {
     assert!(names(node, "service").is_empty(), "a dry run changes nothing");
 
     let broken = service("shop_web", "rswarm/demo", &["colour"]);
-    let told =
+    let output =
         apply(node, shop(vec![service("shop_db", "rswarm/demo", &[]), broken])).expect_err("no such field");
-    assert!(told.contains("service shop_web") && told.contains("colour"), "{told}");
+    assert!(output.contains("service shop_web") && output.contains("colour"), "{output}");
     assert!(names(node, "service").is_empty(), "nothing of it is applied");
 
     let plan = pb::ApplyPlanRequest { plan: rehearsed.plan };
@@ -64,11 +64,11 @@ fn a_set_is_rehearsed_applied_and_pruned_as_a_whole() {
     let applied = applied.expect("the plan still holds").into_inner();
     assert_eq!((applied.name.as_str(), applied.set.map(|set| set.objects.len())), ("shop", Some(3)));
     assert_eq!(names(node, "service"), ["shop_db", "shop_web"]);
-    let told = apply(node, set).expect("it is admitted");
-    assert!(told.iter().all(|line| line.ends_with("DONE_UNCHANGED")), "{told:?}");
+    let output = apply(node, set).expect("it is admitted");
+    assert!(output.iter().all(|line| line.ends_with("DONE_UNCHANGED")), "{output:?}");
 
-    let told = apply(node, shop(vec![])).expect("it is admitted");
-    assert_eq!(told.len(), 3, "{told:?}");
+    let output = apply(node, shop(vec![])).expect("it is admitted");
+    assert_eq!(output.len(), 3, "{output:?}");
     assert!(names(node, "service").is_empty());
     node.until("the network goes with its last task", |node| {
         !names(node, "network").contains(&"shop_back".into())
@@ -77,14 +77,14 @@ fn a_set_is_rehearsed_applied_and_pruned_as_a_whole() {
 
 #[test]
 fn a_repeated_request_applies_a_set_once() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let set = shop(vec![service("shop_web", "rswarm/demo", &["replicas"])]);
     let send = |set: pb::DeclaredSet| {
         let mut request = tonic::Request::new(set);
         request.metadata_mut().insert(REQUEST_ID, "0".repeat(32).parse().expect("digits"));
-        let answer = nodes[0].ask(async |mut client| client.control.apply_set(request).await);
-        answer.expect("it is admitted").into_inner()
+        let response = nodes[0].ask(async |mut client| client.control.apply_set(request).await);
+        response.expect("it is admitted").into_inner()
     };
     assert!(!send(set.clone()).repeated);
     nodes[0].rswarm(&["service", "scale", "-d", "shop_web=3"]).done();
@@ -104,8 +104,8 @@ fn a_repeated_request_applies_a_set_once() {
 
 #[test]
 fn a_set_returns_to_an_earlier_release_and_is_removed_with_its_history() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 2, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 2, 0);
     let node = &nodes[1];
     let web = || service("shop_web", "rswarm/demo", &[]);
     apply(node, shop(vec![web()])).expect("it is admitted");
@@ -113,8 +113,8 @@ fn a_set_returns_to_an_earlier_release_and_is_removed_with_its_history() {
 
     let rollback =
         pb::RollbackSetRequest { owner: "shop".into(), to: 0, author: "ann".into(), abandon_data: false };
-    let answer = node.ask(async |mut client| client.control.rollback_set(rollback).await);
-    let objects = answer.expect("there is an earlier release").into_inner().objects;
+    let response = node.ask(async |mut client| client.control.rollback_set(rollback).await);
+    let objects = response.expect("there is an earlier release").into_inner().objects;
     let removed = objects.iter().filter(|object| object.done() == pb::apply_set_response::Done::Removed);
     assert_eq!(removed.map(|object| object.name.as_str()).collect::<Vec<_>>(), ["shop_db"]);
     assert_eq!(names(node, "service"), ["shop_web"]);
@@ -123,23 +123,23 @@ fn a_set_returns_to_an_earlier_release_and_is_removed_with_its_history() {
     node.rswarm(&["service", "create", "-d", "--name", "blog_web", "--label", label, "rswarm/demo"]).done();
     let list = |owners: Vec<String>| {
         let request = pb::ListSetsRequest { owners };
-        let answer = node.ask(async |mut client| client.control.list_sets(request).await);
-        answer.map(|answer| answer.into_inner().sets)
+        let response = node.ask(async |mut client| client.control.list_sets(request).await);
+        response.map(|response| response.into_inner().sets)
     };
     let sets = list(Vec::new()).expect("all of them");
-    let told: Vec<_> = sets.iter().map(|set| (set.owner.as_str(), set.services.join(" "))).collect();
-    assert_eq!(told, [("blog", "blog_web".into()), ("shop", "shop_web".into())]);
+    let output: Vec<_> = sets.iter().map(|set| (set.owner.as_str(), set.services.join(" "))).collect();
+    assert_eq!(output, [("blog", "blog_web".into()), ("shop", "shop_web".into())]);
     assert!(sets[0].releases.is_empty(), "the docker command keeps none");
     let releases = sets[1].releases.iter();
-    let told: Vec<_> =
+    let output: Vec<_> =
         releases.map(|release| (release.number, release.rollback_to, release.images.len())).collect();
-    assert_eq!(told, [(1, 0, 1), (2, 0, 2), (3, 1, 1)]);
+    assert_eq!(output, [(1, 0, 1), (2, 0, 2), (3, 1, 1)]);
     assert_eq!(sets[1].releases[2].author, "ann");
 
     for owner in ["blog", "shop"] {
         let request = pb::RemoveSetRequest { owner: owner.into() };
-        let answer = node.ask(async |mut client| client.control.remove_set(request).await);
-        assert!(!answer.expect("it exists").into_inner().objects.is_empty());
+        let response = node.ask(async |mut client| client.control.remove_set(request).await);
+        assert!(!response.expect("it exists").into_inner().objects.is_empty());
         let gone = list(vec![owner.into()]).expect_err("it is gone");
         assert_eq!(gone.code(), tonic::Code::NotFound, "{gone}");
     }
@@ -148,8 +148,8 @@ fn a_set_returns_to_an_earlier_release_and_is_removed_with_its_history() {
 
 #[test]
 fn a_repeated_rollback_is_answered_though_its_release_is_forgotten() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     for number in 1..=Release::KEPT_MAX as u32 {
         let spec = ServiceSpec::new("shop_web", number % 2, ContainerSpec::new("rswarm/demo"));
         let web = DeclaredService { spec, ..service("shop_web", "rswarm/demo", &["replicas"]) };
@@ -164,8 +164,8 @@ fn a_repeated_rollback_is_answered_though_its_release_is_forgotten() {
         };
         let mut request = tonic::Request::new(rollback);
         request.metadata_mut().insert(REQUEST_ID, "0".repeat(32).parse().expect("digits"));
-        let answer = nodes[0].ask(async |mut client| client.control.rollback_set(request).await);
-        answer.expect("it is carried out once").into_inner().repeated
+        let response = nodes[0].ask(async |mut client| client.control.rollback_set(request).await);
+        response.expect("it is carried out once").into_inner().repeated
     };
     assert_eq!([send(), send()], [false, true]);
 }

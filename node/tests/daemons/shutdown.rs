@@ -1,6 +1,6 @@
 //! A graceful shutdown without systemd: with a leader, without one, without a daemon, and by SIGTERM to a shim.
 
-use crate::room::{Node, Room, cluster};
+use crate::sandbox::{Node, Sandbox, cluster};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rswarm_shim::protocol::{Exit, Running};
@@ -46,8 +46,8 @@ fn assert_stopped_in_order(node: &Node<'_>, web: &str, db: &str) {
 
 #[test]
 fn stateless_tasks_move_and_tasks_with_volumes_return_after_the_boot() {
-    let Some(room) = Room::open() else { return };
-    let mut nodes = cluster(&room, 1, 1);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut nodes = cluster(&sandbox, 1, 1);
     let [manager, worker] = &mut nodes[..] else { unreachable!() };
     let (manager_id, worker_id) = (manager.node_id(), worker.node_id());
     manager.rswarm(&["node", "update", "--availability", "pause", &manager_id]).done();
@@ -69,8 +69,8 @@ fn stateless_tasks_move_and_tasks_with_volumes_return_after_the_boot() {
 
 #[test]
 fn without_a_leader_tasks_stop_in_order_and_do_not_count_as_completed() {
-    let Some(room) = Room::open() else { return };
-    let mut nodes = cluster(&room, 1, 1);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut nodes = cluster(&sandbox, 1, 1);
     let [manager, worker] = &mut nodes[..] else { unreachable!() };
     let (web, db) = web_and_db(manager, &["--constraint", "node.role==worker"]);
     manager.stop();
@@ -84,8 +84,8 @@ fn without_a_leader_tasks_stop_in_order_and_do_not_count_as_completed() {
 
 #[test]
 fn without_a_daemon_tasks_stop_in_order_and_do_not_count_as_completed() {
-    let Some(room) = Room::open() else { return };
-    let mut node = room.manager("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut node = sandbox.manager("n1");
     let (web, db) = web_and_db(&node, &[]);
     node.stop();
     assert_eq!(exit(&node, &db), None, "containers outlive the daemon");
@@ -98,12 +98,12 @@ fn without_a_daemon_tasks_stop_in_order_and_do_not_count_as_completed() {
 
 #[test]
 fn a_shim_that_gets_sigterm_sends_the_stop_signal_and_waits_for_the_grace_period() {
-    let Some(room) = Room::open() else { return };
-    let node = room.manager("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
     let polite = create(&node, "polite", &["--stop-signal", "SIGINT"], &["--ignore-sigterm"]);
     let stubborn = create(&node, "stubborn", &["--stop-grace-period", "500ms"], &["--ignore-sigterm"]);
     for (service, task, code) in [("polite", &polite, 0), ("stubborn", &stubborn, 137)] {
-        let state = fs::read(room.path("n1/containers").join(task).join("state.json")).expect("it runs");
+        let state = fs::read(sandbox.path("n1/containers").join(task).join("state.json")).expect("it runs");
         let state: Running = serde_json::from_slice(&state).expect("a record");
         kill(Pid::from_raw(state.shim_pid), Signal::SIGTERM).expect("the shim runs");
         node.until("the task is replaced", |node| is_replaced(node, service, task));

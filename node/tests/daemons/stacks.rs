@@ -1,6 +1,6 @@
 //! Compose files on real daemons: deployed as a stack, deployed again, changed, rolled back and removed.
 
-use crate::room::{Node, Room, cluster};
+use crate::sandbox::{Node, Sandbox, cluster};
 use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
@@ -34,11 +34,11 @@ struct Project<'node, 'room>(&'node Node<'room>);
 
 impl Project<'_, '_> {
     fn path(&self, name: &str) -> String {
-        self.0.room.path("shop").join(name).to_str().expect("a readable path").to_owned()
+        self.0.sandbox.path("shop").join(name).to_str().expect("a readable path").to_owned()
     }
 
     fn write(&self, name: &str, text: &str) {
-        fs::create_dir_all(self.0.room.path("shop")).expect("a directory");
+        fs::create_dir_all(self.0.sandbox.path("shop")).expect("a directory");
         fs::write(self.path(name), text).expect("a file");
     }
 
@@ -71,8 +71,8 @@ fn lines(all: &[&str]) -> BTreeSet<String> {
 
 #[test]
 fn a_stack_changes_only_where_its_files_do() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let shop = Project(&nodes[0]);
     shop.write("compose.yaml", SHOP);
     shop.write("site.conf", "one\n");
@@ -112,8 +112,8 @@ fn a_stack_changes_only_where_its_files_do() {
 
     shop.write("compose.yaml", &SHOP.replace("  db:\n", "  db:\n    colour: red\n"));
     let file = shop.path("compose.yaml");
-    let refused = nodes[0].rswarm(&["stack", "deploy", "-c", &file, "shop"]);
-    refused.refused(1, &["compose.yaml:10: ", "colour"]);
+    let rejected = nodes[0].rswarm(&["stack", "deploy", "-c", &file, "shop"]);
+    rejected.rejected(1, &["compose.yaml:10: ", "colour"]);
     assert_eq!(releases(), "2\n1\n", "a file with a mistake changes nothing");
 
     nodes[0].rswarm(&["stack", "rollback", "shop"]).done();
@@ -126,15 +126,15 @@ fn a_stack_changes_only_where_its_files_do() {
         !shop.names("network").contains(&"shop_back".into())
     });
     assert_eq!(shop.names("volume"), ["shop_data"], "volumes stay");
-    let told = nodes[0].rswarm(&["down", "--volumes", "-p", "shop"]).done();
-    assert!(told.starts_with("volume shop_data removed from "), "{told}");
+    let output = nodes[0].rswarm(&["down", "--volumes", "-p", "shop"]).done();
+    assert!(output.starts_with("volume shop_data removed from "), "{output}");
     assert!(shop.names("volume").is_empty());
 }
 
 #[test]
 fn a_project_has_the_name_of_its_directory() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let shop = Project(&nodes[0]);
     shop.write("compose.yaml", "services:\n  web:\n    image: ${IMAGE}\n    profiles: [test]\n");
     shop.write(".env", "IMAGE=rswarm/demo\n");
@@ -151,13 +151,13 @@ fn a_project_has_the_name_of_its_directory() {
     });
     nodes[0].rswarm(&["down", "-f", &file]).done();
     assert!(shop.names("service").is_empty());
-    nodes[0].rswarm(&["stack", "ps", "shop"]).refused(1, &["shop"]);
+    nodes[0].rswarm(&["stack", "ps", "shop"]).rejected(1, &["shop"]);
 }
 
 #[test]
 fn volumes_are_removed_from_all_nodes_that_are_on() {
-    let Some(room) = Room::open() else { return };
-    let mut nodes = cluster(&room, 1, 1);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut nodes = cluster(&sandbox, 1, 1);
     let text = "services:\n  db:\n    image: rswarm/demo\n    volumes: ['data:/data']\n    deploy: {mode: global}\n\
                 volumes:\n  data:\n";
     Project(&nodes[0]).write("compose.yaml", text);
@@ -167,8 +167,8 @@ fn volumes_are_removed_from_all_nodes_that_are_on() {
         assert!(nodes.iter().all(|node| volumes(node) == "shop_data\n"), "each node has a task");
     };
     deploy(&nodes);
-    let told = nodes[0].rswarm(&["down", "--volumes", "-p", "shop"]).done();
-    assert_eq!(told.lines().filter(|line| line.starts_with("volume shop_data removed from ")).count(), 2);
+    let output = nodes[0].rswarm(&["down", "--volumes", "-p", "shop"]).done();
+    assert_eq!(output.lines().filter(|line| line.starts_with("volume shop_data removed from ")).count(), 2);
     assert!(nodes.iter().all(|node| volumes(node).is_empty()));
 
     deploy(&nodes);
@@ -177,8 +177,8 @@ fn volumes_are_removed_from_all_nodes_that_are_on() {
     nodes[0].until("the other node is down", |node| {
         node.rswarm(&["node", "ls", "--format", "{{.Status}}"]).out.to_lowercase().contains("down")
     });
-    let told = nodes[0].rswarm(&["down", "--volumes", "-p", "shop"]);
-    assert!(told.code == 0 && told.err.contains("remain on offline nodes: "), "{told}");
+    let output = nodes[0].rswarm(&["down", "--volumes", "-p", "shop"]);
+    assert!(output.code == 0 && output.err.contains("remain on offline nodes: "), "{output}");
     assert!(volumes(&nodes[0]).is_empty());
 }
 

@@ -1,6 +1,6 @@
 //! Tasks that are stopped by hand, from another node than theirs.
 
-use crate::room::{Node, Room, TIMEOUT, cluster};
+use crate::sandbox::{Node, Sandbox, TIMEOUT, cluster};
 use std::time::Instant;
 
 /// The states of a service's tasks, the newest first.
@@ -11,8 +11,8 @@ fn states(node: &Node<'_>, service: &str) -> Vec<String> {
 
 #[test]
 fn a_stopped_task_ends_in_an_orderly_way_and_is_replaced() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 1);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 1);
     let manager = &nodes[0];
     let create = ["service", "create", "--constraint", "node.role==worker", "--name"];
     manager.rswarm(&[&create[..], &["web", "rswarm/demo"]].concat()).done();
@@ -30,5 +30,5 @@ fn a_stopped_task_ends_in_an_orderly_way_and_is_replaced() {
     manager.until("it was killed", |node| {
         states(node, "stubborn").last().is_some_and(|state| state.starts_with("Failed"))
     });
-    manager.rswarm(&["stop", "web"]).refused(1, &["no such task: web"]);
+    manager.rswarm(&["stop", "web"]).rejected(1, &["no such task: web"]);
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::image_kit::registry::{Door, Registry};
 use crate::image_kit::{Layer, docker_archive};
-use crate::room::{Node, Ran, Room, cluster};
+use crate::sandbox::{Node, Ran, Sandbox, cluster};
 
 /// An address at which no registry listens.
 const NOWHERE: &str = "127.0.0.1:9";
@@ -17,7 +17,7 @@ fn layers(text: &str) -> [Vec<u8>; 1] {
 
 /// Loads an image and returns its digest.
 fn load(node: &Node<'_>, name: &str, text: &str) -> String {
-    let archive = node.room.path(&format!("{text}.tar"));
+    let archive = node.sandbox.path(&format!("{text}.tar"));
     fs::write(&archive, docker_archive(&[name], &layers(text))).expect("a file");
     node.rswarm(&["image", "load", "--input", archive.to_str().expect("a readable path")]).done();
     digest(node, name)
@@ -45,8 +45,8 @@ fn has(node: &Node<'_>, digest: &str) -> bool {
 
 #[test]
 fn without_a_registry_a_tag_means_the_image_of_the_contacted_manager() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 2, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 2, 0);
     let name = format!("{NOWHERE}/shop:latest");
     // The first node is the leader.
     let old = load(&nodes[0], &name, "old");
@@ -65,9 +65,9 @@ fn without_a_registry_a_tag_means_the_image_of_the_contacted_manager() {
 
 #[test]
 fn the_registry_takes_precedence_over_images_on_managers() {
-    let Some(room) = Room::open() else { return };
-    let registry = room.netns.run(Registry::start).expect("the namespace is there");
-    let nodes = cluster(&room, 2, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
+    let nodes = cluster(&sandbox, 2, 0);
     let name = format!("{}/app:latest", registry.address);
     let (old, _) = registry.offer("app", "latest", &layers("old"));
     for node in &nodes {
@@ -86,9 +86,9 @@ fn the_registry_takes_precedence_over_images_on_managers() {
 
     // A wrong tag in an update does not stop any task.
     let wrong = format!("{}/app:9.9", registry.address);
-    let said = ["the registry has no such image, and no manager has it", "image load"];
-    nodes[1].rswarm(&["service", "update", "-d", "--image", &wrong, "app"]).refused(1, &said);
-    create(&nodes[0], "wrong", &wrong, &[]).refused(1, &said);
+    let output = ["the registry has no such image, and no manager has it", "image load"];
+    nodes[1].rswarm(&["service", "update", "-d", "--image", &wrong, "app"]).rejected(1, &output);
+    create(&nodes[0], "wrong", &wrong, &[]).rejected(1, &output);
     assert_eq!(runs(&nodes[0], "app"), new.to_string());
     // An image that the registry does not have may be on a manager.
     let by_hand = load(&nodes[0], &wrong, "by-hand");
@@ -98,11 +98,11 @@ fn the_registry_takes_precedence_over_images_on_managers() {
 
 #[test]
 fn a_login_on_the_manager_where_the_command_is_typed_is_enough_for_all_nodes() {
-    let Some(room) = Room::open() else { return };
-    let registry = room.netns.run(Registry::start).expect("the namespace is there");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
     let (image, _) = registry.offer("x", "1", &layers("vault"));
     registry.guard(Door::Basic("Basic dTpw".into()));
-    let nodes = cluster(&room, 2, 1);
+    let nodes = cluster(&sandbox, 2, 1);
     let address = registry.address.to_string();
     nodes[1].rswarm(&["login", "-u", "u", "-p", "p", &address]).done();
     let created = create(&nodes[1], "x", &format!("{address}/x:1"), &["--mode", "global"]);
@@ -118,8 +118,8 @@ fn a_login_on_the_manager_where_the_command_is_typed_is_enough_for_all_nodes() {
 
 #[test]
 fn managers_keep_the_images_of_current_and_previous_specs() {
-    let Some(room) = Room::open() else { return };
-    let mut nodes = cluster(&room, 3, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut nodes = cluster(&sandbox, 3, 0);
     let name = format!("{NOWHERE}/db:15");
     let first = load(&nodes[0], &name, "first");
     create(&nodes[0], "db", &name, &["--replicas", "0"]).done();
@@ -137,7 +137,7 @@ fn managers_keep_the_images_of_current_and_previous_specs() {
     assert!(pruned.err.contains("service db names it"), "{pruned}");
     pruned.done();
     assert!(has(&nodes[0], &first) && has(&nodes[0], &second));
-    nodes[0].rswarm(&["image", "rm", &name]).refused(1, &["service db", "force"]);
+    nodes[0].rswarm(&["image", "rm", &name]).rejected(1, &["service db", "force"]);
     nodes[2].start();
     nodes[2].until("it has copied the image", |node| has(node, &second));
 
@@ -152,11 +152,11 @@ fn managers_keep_the_images_of_current_and_previous_specs() {
 
 #[test]
 fn a_registry_that_says_nothing_delays_a_service_only_once() {
-    let Some(room) = Room::open() else { return };
-    let listener = room.netns.run(|| std::net::TcpListener::bind("127.0.0.1:0")).expect("the namespace");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let listener = sandbox.netns.run(|| std::net::TcpListener::bind("127.0.0.1:0")).expect("the namespace");
     let listener = listener.expect("a port");
     let address = listener.local_addr().expect("an address");
-    let nodes = cluster(&room, 2, 0);
+    let nodes = cluster(&sandbox, 2, 0);
     let name = format!("{address}/mute:1");
     let loaded = load(&nodes[1], &name, "mute");
     create(&nodes[1], "one", &name, &[]).done();
@@ -168,10 +168,10 @@ fn a_registry_that_says_nothing_delays_a_service_only_once() {
 
 #[test]
 fn an_expired_login_does_not_hide_the_clusters_credentials() {
-    let Some(room) = Room::open() else { return };
-    let registry = room.netns.run(Registry::start).expect("the namespace is there");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
     let (digest, _) = registry.offer("app", "1", &layers("1"));
-    let (nodes, address) = (cluster(&room, 2, 0), registry.address.to_string());
+    let (nodes, address) = (cluster(&sandbox, 2, 0), registry.address.to_string());
     registry.guard(Door::Basic("Basic dTpw".into()));
     nodes[0].rswarm(&["login", "--cluster", "-u", "u", "-p", "p", &address]).done();
     registry.guard(Door::Basic("Basic dTpx".into()));

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::room::{Node, Room};
+use crate::sandbox::{Node, Sandbox};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -21,8 +21,8 @@ fn term(node: &Node<'_>) -> String {
 
 #[test]
 fn patient_managers_keep_a_paused_leader_and_replace_a_killed_one() {
-    let Some(room) = Room::open() else { return };
-    let mut nodes: Vec<Node<'_>> = ["n1", "n2", "n3"].map(|name| room.machine(name)).into();
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut nodes: Vec<Node<'_>> = ["n1", "n2", "n3"].map(|name| sandbox.machine(name)).into();
     for node in &mut nodes {
         fs::write(node.config(), "patient = true\n").expect("a file");
         node.start();

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use crate::image_kit::{Layer, tarball, this_architecture};
-use crate::room::{Node, Room};
+use crate::sandbox::{Node, Sandbox};
 use rswarm_containers::image::Digest;
 use serde_json::json;
 
@@ -23,8 +23,8 @@ const PROGRAM: &str = "
 ";
 
 /// Loads an image that declares the volumes `/data`, where it has a file, and `/srv/new`.
-pub fn load(room: &Room, node: &Node<'_>) {
-    let (source, program) = (room.path("program.c"), room.path("program"));
+pub fn load(sandbox: &Sandbox, node: &Node<'_>) {
+    let (source, program) = (sandbox.path("program.c"), sandbox.path("program"));
     fs::write(&source, PROGRAM).expect("a file");
     let compiler = Command::new("cc").arg("-static").arg("-o").arg(&program).arg(&source).status();
     assert!(compiler.expect("a C compiler").success());
@@ -41,16 +41,16 @@ pub fn load(room: &Room, node: &Node<'_>) {
         ("layer.tar".into(), layer),
         ("manifest.json".into(), manifest.to_string().into_bytes()),
     ]);
-    let path = room.path("db.tar");
+    let path = sandbox.path("db.tar");
     fs::write(&path, archive).expect("a file");
     node.rswarm(&["image", "load", "-i", path.to_str().expect("a readable path")]).done();
 }
 
 #[test]
 fn volumes_of_an_image_are_writable_and_new_for_each_task() {
-    let Some(room) = Room::open() else { return };
-    let mut node = room.manager("n1");
-    load(&room, &node);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut node = sandbox.manager("n1");
+    load(&sandbox, &node);
     let create = |name: &str, more: &[&str], files: &[&str]| {
         let start = ["service", "create", "-q", "--restart-condition", "none", "--read-only", "--name", name];
         node.rswarm(&[&start[..], more, &[IMAGE], files].concat()).done();
@@ -61,7 +61,7 @@ fn volumes_of_an_image_are_writable_and_new_for_each_task() {
     create("db", &[], &["/data/mine", "/srv/new/mine"]);
     let first = listed(&node);
     assert!(first.len() == 2 && first.iter().all(|name| name.len() == 64), "{first:?}");
-    let copy = room.path("copy");
+    let copy = sandbox.path("copy");
     node.rswarm(&["cp", "db.1:/data/seed", copy.to_str().expect("a readable path")]).done();
     assert_eq!(fs::read_to_string(copy).expect("it was copied"), "seed", "it has the image's files");
 

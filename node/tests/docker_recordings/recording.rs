@@ -37,7 +37,7 @@ pub struct Exchange {
 pub struct Recording {
     /// The command in short, such as `service-ps`.
     pub title: String,
-    pub words: Vec<String>,
+    pub message: Vec<String>,
     pub input: String,
     pub code: i64,
     pub output: String,
@@ -69,7 +69,7 @@ fn recording(title: &str, json: &Json) -> Recording {
     let words = json["argv"].as_array().into_iter().flatten().filter_map(Json::as_str);
     Recording {
         title: title.to_owned(),
-        words: words.skip(1).map(str::to_owned).collect(),
+        message: words.skip(1).map(str::to_owned).collect(),
         input: json["stdin"].as_str().unwrap_or_default().to_owned(),
         code: json["rc"].as_i64().unwrap_or_default(),
         output: json["stdout"].as_str().unwrap_or_default().to_owned(),
@@ -106,10 +106,10 @@ impl Exchange {
 
     /// The objects that the answer shows.
     pub fn shown(&self) -> Vec<&Json> {
-        let answer = if self.kind() == "volumes" { &self.answer["Volumes"] } else { &self.answer };
-        match answer {
+        let response = if self.kind() == "volumes" { &self.answer["Volumes"] } else { &self.answer };
+        match response {
             Json::Array(all) => all.iter().collect(),
-            Json::Object(_) => vec![answer],
+            Json::Object(_) => vec![response],
             _ => Vec::new(),
         }
     }

@@ -5,7 +5,7 @@
 
 use super::comparison::Ids;
 use super::recording::{Exchange, Recording};
-use super::room::{Node, TIMEOUT};
+use super::sandbox::{Node, TIMEOUT};
 use serde_json::{Value as Json, json};
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -42,10 +42,10 @@ impl<'node, 'room> Replay<'node, 'room> {
         // In this version of HTTP, an answer ends with its connection.
         let request = format!("{method} {target} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
         stream.write_all(request.as_bytes()).expect("it reads");
-        let mut answer = Vec::new();
-        stream.read_to_end(&mut answer).expect("it answers");
-        let answer = String::from_utf8_lossy(&answer);
-        let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
+        let mut response = Vec::new();
+        stream.read_to_end(&mut response).expect("it answers");
+        let response = String::from_utf8_lossy(&response);
+        let (head, body) = response.split_once("\r\n\r\n").expect("a head");
         let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
         (status, serde_json::from_str(body).unwrap_or_default())
     }
@@ -64,8 +64,8 @@ impl<'node, 'room> Replay<'node, 'room> {
             }
         }
         for kind in ["networks", "secrets", "configs", "volumes", "services"] {
-            let shown = reads().filter(|exchange| exchange.kind() == kind && exchange.status == 200);
-            for object in shown.flat_map(Exchange::shown) {
+            let rendered = reads().filter(|exchange| exchange.kind() == kind && exchange.status == 200);
+            for object in rendered.flat_map(Exchange::shown) {
                 let name = if object["Spec"].is_object() { &object["Spec"]["Name"] } else { &object["Name"] };
                 if !made.contains(&name) {
                     self.create(kind, object);
@@ -181,11 +181,11 @@ impl<'node, 'room> Replay<'node, 'room> {
             let rest = rest.trim_start_matches(|digit: char| digit.is_ascii_digit());
             target = format!("{before}version={}{rest}", now["Version"]["Index"]);
         }
-        let (status, answer) = self.ask(&exchange.method, &target, &self.ids.json(&exchange.body));
+        let (status, response) = self.ask(&exchange.method, &target, &self.ids.json(&exchange.body));
         if status != exchange.status {
-            found.push(format!("{} {target}: {status} {answer}, not {}", exchange.method, exchange.status));
+            found.push(format!("{} {target}: {status} {response}, not {}", exchange.method, exchange.status));
         } else if status < 300 {
-            self.ids.compare(&exchange.kind(), &exchange.answer, &answer, found);
+            self.ids.compare(&exchange.kind(), &exchange.answer, &response, found);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! An HTTPS client in the network of a test.
 
-use crate::room::{Room, TIMEOUT};
+use crate::sandbox::{Sandbox, TIMEOUT};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, Stream};
@@ -20,12 +20,12 @@ pub struct Response {
 }
 
 /// Requests `/` from the gateway; `None` unless it has a certificate for the host from this root.
-pub fn get(room: &Room, root_pem: &str, host: &str) -> Option<Response> {
-    request(room, root_pem, (host, 443), "/")
+pub fn get(sandbox: &Sandbox, root_pem: &str, host: &str) -> Option<Response> {
+    request(sandbox, root_pem, (host, 443), "/")
 }
 
 /// Requests a path from a port of this machine.
-pub fn request(room: &Room, root_pem: &str, (host, port): (&str, u16), path: &str) -> Option<Response> {
+pub fn request(sandbox: &Sandbox, root_pem: &str, (host, port): (&str, u16), path: &str) -> Option<Response> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(root_pem.as_bytes()).expect("a certificate")).expect("a root");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -45,5 +45,5 @@ pub fn request(room: &Room, root_pem: &str, (host, port): (&str, u16), path: &st
         let certificate = connection.peer_certificates().map(|chain| chain[0].to_vec()).unwrap_or_default();
         Ok(Response { status: status.trim_end().to_owned(), rest, certificate })
     };
-    room.netns.run(send).expect("the namespace is there").ok()
+    sandbox.netns.run(send).expect("the namespace is there").ok()
 }

@@ -4,7 +4,7 @@
 
 use crate::differential::explanation;
 use crate::proxies::{App, Probe, Proxies, routes};
-use crate::room::Room;
+use crate::sandbox::Sandbox;
 use rswarm_control::model::{Labels, auth_host};
 use rswarm_routes::{HostRule, PathMatch, Route};
 use serde_json::{Value, json};
@@ -16,11 +16,11 @@ fn nine_in_ten_real_services_route_as_in_traefik() {
     let file = std::env::var("RSWARM_LABEL_CORPUS").expect("RSWARM_LABEL_CORPUS names the corpus");
     let corpus: Vec<Value> =
         serde_json::from_slice(&std::fs::read(file).expect("a file")).expect("a JSON list");
-    let room = Room::open().expect("this test needs root");
+    let sandbox = Sandbox::open().expect("this test needs root");
     let mut counts = BTreeMap::<&str, usize>::new();
-    room.inside(async |_| {
+    sandbox.inside(async |_| {
         for entry in &corpus {
-            let (verdict, detail) = compare(&room, entry).await;
+            let (verdict, detail) = compare(&sandbox, entry).await;
             *counts.entry(verdict).or_default() += 1;
             eprintln!("{verdict}: {} {} {detail}", entry["repo"], entry["service"]);
         }
@@ -31,7 +31,7 @@ fn nine_in_ten_real_services_route_as_in_traefik() {
     assert!(count("exposed") == 0 && compared >= 100 && same * 10 >= compared * 9, "{counts:?}");
 }
 
-async fn compare(room: &Room, entry: &Value) -> (&'static str, String) {
+async fn compare(sandbox: &Sandbox, entry: &Value) -> (&'static str, String) {
     let (apps, file) = apps(entry);
     let mut entry_points: BTreeMap<String, u16> =
         serde_json::from_value(entry["entrypoints"].clone()).unwrap_or_default();
@@ -43,7 +43,7 @@ async fn compare(room: &Room, entry: &Value) -> (&'static str, String) {
     let routes = routes(&apps, &entry_points).remove(0);
     let probes: Vec<Probe> = routes.iter().flat_map(probes).collect();
     let hosts: BTreeSet<String> = probes.iter().map(|probe| probe.host.clone()).collect();
-    let proxies = Proxies::start(room.directory.path(), &apps, &entry_points, &hosts, &file).await;
+    let proxies = Proxies::start(sandbox.directory.path(), &apps, &entry_points, &hosts, &file).await;
     let mut result = ("not routed by Traefik", String::new());
     for probe in &probes {
         let (traefik, ours) = proxies.compare(probe).await;

@@ -1,7 +1,7 @@
 //! Generated label sets and requests, through Traefik and through a gateway.
 
 use crate::proxies::{App, Outcome, Probe, Proxies, routes};
-use crate::room::Room;
+use crate::sandbox::Sandbox;
 use futures_util::future::join_all;
 use rswarm_routes::Route;
 use serde_json::Value;
@@ -198,17 +198,17 @@ pub fn explanation(
 
 #[test]
 fn no_request_that_traefik_blocks_is_served_and_other_differences_are_documented() {
-    let room = Room::open().expect("this test needs root");
+    let sandbox = Sandbox::open().expect("this test needs root");
     let entry_points =
         [("web", 80), ("websecure", 443), ("vpn", 8_443)].map(|(name, port)| (name.to_owned(), port)).into();
     let (mut counts, mut failures) = (BTreeMap::<&str, usize>::new(), Vec::new());
-    room.inside(async |_| {
+    sandbox.inside(async |_| {
         for seed in 0..ROUNDS {
             let mut random = Random(seed);
             let apps: Vec<App> = (0..APPS).map(|number| random.app(format!("app{number}"))).collect();
             let hosts = apps.iter().map(|app| format!("{}.test", app.name)).collect();
             let proxies =
-                Proxies::start(room.directory.path(), &apps, &entry_points, &hosts, &Value::Null).await;
+                Proxies::start(sandbox.directory.path(), &apps, &entry_points, &hosts, &Value::Null).await;
             for (app, routes) in apps.iter().zip(routes(&apps, &entry_points)) {
                 let probes: Vec<Probe> =
                     (0..PROBES).map(|_| random.probe(format!("{}.test", app.name))).collect();

@@ -3,10 +3,10 @@
 mod corpus;
 mod differential;
 mod proxies;
-#[path = "../room/mod.rs"]
-mod room;
+#[path = "../sandbox/mod.rs"]
+mod sandbox;
 
-use room::{Room, cluster};
+use sandbox::{Sandbox, cluster};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -21,15 +21,15 @@ fn traefik() -> Option<String> {
 }
 
 /// The status of an answer from Traefik's port; zero if there is none.
-fn status(room: &Room) -> u16 {
-    let answer = room.exchange(8000, "GET /", "shop");
-    answer.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or_default()
+fn status(sandbox: &Sandbox) -> u16 {
+    let response = sandbox.exchange(8000, "GET /", "shop");
+    response.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or_default()
 }
 
 #[test]
 fn traefik_follows_an_update_without_a_failed_request() {
-    let Some((room, program)) = Room::open().zip(traefik()) else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some((sandbox, program)) = Sandbox::open().zip(traefik()) else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let labels = [
         "traefik.enable=true",
         "traefik.http.routers.shop.rule=Host(`shop`)",
@@ -57,20 +57,20 @@ fn traefik_follows_an_update_without_a_failed_request() {
         "--providers.swarm.refreshseconds=1",
     ];
     nodes[0].rswarm(&[&create[..], &options].concat()).done();
-    nodes[0].until("Traefik knows the service", |_| status(&room) == 200);
+    nodes[0].until("Traefik knows the service", |_| status(&sandbox) == 200);
 
     let is_updated = AtomicBool::new(false);
     let failed = std::thread::scope(|scope| {
-        let asked = scope.spawn(|| {
+        let requested = scope.spawn(|| {
             let mut failed = Vec::new();
             while !is_updated.load(Ordering::Relaxed) {
-                failed.extend(Some(status(&room)).filter(|status| *status != 200));
+                failed.extend(Some(status(&sandbox)).filter(|status| *status != 200));
             }
             failed
         });
         nodes[0].rswarm(&["service", "update", "--update-monitor", "1s", "--env-add", "A=1", "shop"]).done();
         is_updated.store(true, Ordering::Relaxed);
-        asked.join().expect("it only asks")
+        requested.join().expect("it only asks")
     });
     assert_eq!(failed, Vec::<u16>::new());
     nodes[0].rswarm(&["service", "rm", "traefik", "shop"]).done();

@@ -191,7 +191,7 @@ impl Proxies {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
-        tokio::time::timeout(crate::room::TIMEOUT, is_ready).await.expect("Traefik reads the labels");
+        tokio::time::timeout(crate::sandbox::TIMEOUT, is_ready).await.expect("Traefik reads the labels");
         proxies
     }
 

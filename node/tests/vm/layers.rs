@@ -11,7 +11,7 @@ const LIMIT: usize = 16 << 20;
 pub fn on_xfs() -> Result<(), String> {
     let place = tempfile::tempdir().map_err(|error| error.to_string())?;
     let disk = place.path().join("disk");
-    if !rswarm_chaos::vm::disk::format_xfs(&disk, 2 << 30).map_err(super::words)? {
+    if !rswarm_chaos::vm::disk::format_xfs(&disk, 2 << 30).map_err(super::message)? {
         println!("skipped: mkfs.xfs is not installed (Debian's package is xfsprogs)");
         return Ok(());
     }
@@ -19,7 +19,7 @@ pub fn on_xfs() -> Result<(), String> {
     machine.programs.push((super::this()?, "story".into()));
     machine.modules.push("xfs".into());
     machine.disk = Some(disk);
-    let ran = machine.run(super::TIMEOUT, |line| println!("  {line}")).map_err(super::words)?;
+    let ran = machine.run(super::TIMEOUT, |line| println!("  {line}")).map_err(super::message)?;
     if ran.code == 0 { Ok(()) } else { Err(format!("the story ended with {}", ran.code)) }
 }
 

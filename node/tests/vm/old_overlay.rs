@@ -17,7 +17,7 @@ pub fn fills_volumes() -> Result<(), String> {
     let mut machine = super::machine(&["/bin/story", INSIDE])?;
     machine.programs = vec![(super::this()?, "story".into())];
     machine.modules = vec!["overlay".into()];
-    let ran = machine.run(super::TIMEOUT, |line| println!("  {line}")).map_err(super::words)?;
+    let ran = machine.run(super::TIMEOUT, |line| println!("  {line}")).map_err(super::message)?;
     if ran.code == 0 { Ok(()) } else { Err(format!("the story ended with {}", ran.code)) }
 }
 

@@ -28,7 +28,7 @@ const BACK: Duration = Duration::from_secs(120);
 pub fn cut() -> Result<(), String> {
     let place = tempfile::tempdir().map_err(|error| error.to_string())?;
     let disk = place.path().join("disk");
-    if !rswarm_chaos::vm::disk::format(&disk, 1 << 30, false).map_err(super::words)? {
+    if !rswarm_chaos::vm::disk::format(&disk, 1 << 30, false).map_err(super::message)? {
         println!("skipped: mke2fs is not installed (Debian's package is e2fsprogs)");
         return Ok(());
     }
@@ -53,7 +53,7 @@ pub fn cut() -> Result<(), String> {
                 _ => ControlFlow::Continue(()),
             }
         });
-        if let Some(ran) = ran.map_err(super::words)? {
+        if let Some(ran) = ran.map_err(super::message)? {
             return Err(format!("in life {life} the story ended with {}", ran.code));
         }
         println!("  life {life}: {} found, {written} written, power cut", found.len());
@@ -116,9 +116,9 @@ pub fn inside() -> Result<(), Box<dyn Error>> {
             scope.spawn(|| {
                 loop {
                     let name = name(life, next.fetch_add(1, Ordering::Relaxed));
-                    let words =
+                    let message =
                         ["service", "create", "--detach", "--name", &name, "--replicas", "0", "rswarm/demo"];
-                    match rswarm(&words) {
+                    match rswarm(&message) {
                         Ok(_) => println!("{ACKNOWLEDGED}{name}"),
                         Err(error) => println!("{name} was not made: {error}"),
                     }
@@ -144,9 +144,9 @@ fn services() -> Result<String, Box<dyn Error>> {
 /// The standard output of a command.
 pub fn rswarm(words: &[&str]) -> Result<String, Box<dyn Error>> {
     let output = Command::new("rswarm").args(words).stdin(Stdio::null()).output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
+    let message = String::from_utf8_lossy(&output.stderr);
     if !output.status.success() {
-        return Err(format!("`rswarm {}`: {}", words.join(" "), said.trim()).into());
+        return Err(format!("`rswarm {}`: {}", words.join(" "), message.trim()).into());
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

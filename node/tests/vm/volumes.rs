@@ -166,7 +166,7 @@ fn serve() -> Result<(), Box<dyn Error>> {
     if servers.is_empty() {
         return Ok(());
     }
-    let ran = machine.run(super::TIMEOUT, |line| println!("  {line}")).map_err(super::words)?;
+    let ran = machine.run(super::TIMEOUT, |line| println!("  {line}")).map_err(super::message)?;
     if ran.code != 0 {
         for (name, server) in &servers {
             println!(

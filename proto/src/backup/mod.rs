@@ -168,7 +168,7 @@ fn write_with(
         cluster_id: cluster.map(|cluster| cluster.id.to_string()).unwrap_or_default(),
         cluster_name: cluster.map(|cluster| cluster.name.clone()).unwrap_or_default(),
         index: state.index(),
-        incarnation: cluster.map_or(0, |cluster| cluster.incarnation),
+        epoch: cluster.map_or(0, |cluster| cluster.epoch),
         salt: salt.to_vec().into(),
         proof: proof(key, &salt).into(),
         ..header

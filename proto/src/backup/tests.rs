@@ -54,7 +54,7 @@ fn head() -> Head {
         made_at_ms: NOW.0,
         cluster_name: "corpus".into(),
         index: 1,
-        incarnation: 1,
+        epoch: 1,
         salt: salt.to_vec().into(),
         proof: proof(&key(), &salt).into(),
         ..Default::default()
@@ -189,9 +189,9 @@ fn no_bit_can_be_changed_and_no_byte_cut_off_unnoticed() {
         bad[at] ^= 1 << (at % 8);
         assert!(read(&mut &*bad, &key()).is_err(), "a flip at {at}");
         let cut = read(&mut &good[..at], &key()).unwrap_err();
-        let told = cut.downcast_ref::<Unusable>();
-        let told = told.or_else(|| cut.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref());
-        assert!(matches!(told, Some(Unusable::Cut(_) | Unusable::Foreign)), "a cut at {at}: {cut:#}");
+        let output = cut.downcast_ref::<Unusable>();
+        let output = output.or_else(|| cut.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref());
+        assert!(matches!(output, Some(Unusable::Cut(_) | Unusable::Foreign)), "a cut at {at}: {cut:#}");
     }
 }
 

@@ -45,4 +45,4 @@ macro_rules! opaque {
         }
     )+};
 }
-opaque!(Payload, PayloadPiece, AddPayloadRequest);
+opaque!(Payload, PayloadChunk, AddPayloadRequest);

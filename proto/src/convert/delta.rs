@@ -5,8 +5,8 @@ use crate::v1 as pb;
 use bytes::Bytes;
 use prost::Message;
 use rswarm_control::endpoints::{
-    Discovery, NetworkAddress, NodeEntry, NodesNews, Part, PartDelta, SectionNews, ServiceAccess, TaskEntry,
-    TrafficState,
+    Discovery, NetworkAddress, NodeEntry, NodesDelta, Part, PartDelta, SectionDelta, ServiceAccess,
+    TaskEntry, TrafficState,
 };
 use rswarm_control::model::Slot;
 use rswarm_control::{NetworkId, NodeId, ServiceId, TaskId};
@@ -16,10 +16,10 @@ use std::net::Ipv4Addr;
 choices! { TrafficState = pb::TableStanding { Routed, Serving, Draining } }
 
 messages! {
-    NodesNews = pb::NodesNews { whole, places [nodes], gone }
+    NodesDelta = pb::NodesDelta { whole, places [nodes], gone }
     NodeEntry = pb::TableNode { id, addr, status, without_http, hostname }
-    SectionNews = pb::SectionNews {
-        whole, network, services, services_gone, rows, turned, rows_gone [gone], answers, answers_gone
+    SectionDelta = pb::SectionDelta {
+        whole, network, services, services_gone, rows, turned, rows_gone [gone], challenge_responses, answers_gone
     }
     ServiceAccess = pb::TableService {
         name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow, http, http_labels,
@@ -32,15 +32,15 @@ pair!((u64, NodeEntry) = pb::TableNode { number, .. });
 pair!((ServiceId, ServiceAccess) = pb::TableService { id, .. });
 
 /// Encodes the delta of one part, in the form that is sent to all nodes.
-pub fn part(piece: &PartDelta) -> Bytes {
-    let what = match piece {
+pub fn part(chunk: &PartDelta) -> Bytes {
+    let what = match chunk {
         PartDelta::Nodes(delta) => pb::table_part::What::Nodes(delta.into()),
         PartDelta::Section(part, delta) => {
             let part = match part {
                 Part::Network(network) => Some(network.0),
                 Part::Nodes | Part::Published => None,
             };
-            pb::table_part::What::Section(pb::SectionNews { part, ..delta.into() })
+            pb::table_part::What::Section(pb::SectionDelta { part, ..delta.into() })
         }
     };
     pb::TablePart { what: Some(what) }.encode_to_vec().into()
@@ -50,9 +50,9 @@ pub fn part(piece: &PartDelta) -> Bytes {
 ///
 /// # Errors
 /// If one of them is invalid.
-pub fn pieces(delta: &pb::TableNews) -> Result<Vec<PartDelta>, Invalid> {
+pub fn chunks(delta: &pb::TableUpdate) -> Result<Vec<PartDelta>, Invalid> {
     let read = |(index, bytes): (usize, &Bytes)| {
-        piece(bytes.clone()).map_err(|error| error.within(format_args!("parts[{index}]")))
+        chunk(bytes.clone()).map_err(|error| error.within(format_args!("parts[{index}]")))
     };
     delta.parts.iter().enumerate().map(read).collect()
 }
@@ -61,7 +61,7 @@ pub fn pieces(delta: &pb::TableNews) -> Result<Vec<PartDelta>, Invalid> {
 ///
 /// # Errors
 /// If the bytes are invalid.
-pub fn piece(bytes: Bytes) -> Result<PartDelta, Invalid> {
+pub fn chunk(bytes: Bytes) -> Result<PartDelta, Invalid> {
     let part = pb::TablePart::decode(bytes)
         .map_err(|error| Invalid::new("part", Problem::Malformed(error.to_string())))?;
     match required("what", part.what)? {
@@ -79,15 +79,32 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TaskEntry)> {
         // Each group with the last address and the last slot.
         let mut groups: BTreeMap<_, (pb::TableRows, u32, u64)> = BTreeMap::new();
         for ((vni, address), row) in self {
-            let TaskEntry { service, slot, node, standing, spec_version, is_ailing, task, exposed_port } =
-                *row;
+            let TaskEntry {
+                service,
+                slot,
+                node,
+                standing,
+                spec_version,
+                fails_startup_probe,
+                task,
+                exposed_port,
+            } = *row;
             let has_id = task != TaskId(0);
             let (slot, is_global) = match slot {
                 Slot::Replica(number) => (u64::from(number), false),
                 Slot::Node(node) => (node.0, true),
             };
             let (group, last_address, last_slot) = groups
-                .entry((service, *vni, standing, is_global, spec_version, is_ailing, has_id, exposed_port))
+                .entry((
+                    service,
+                    *vni,
+                    standing,
+                    is_global,
+                    spec_version,
+                    fails_startup_probe,
+                    has_id,
+                    exposed_port,
+                ))
                 .or_insert_with(|| {
                     let group = pb::TableRows {
                         service: service.0,
@@ -95,7 +112,7 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TaskEntry)> {
                         standing: standing.to_wire(),
                         is_global,
                         spec_version,
-                        is_ailing,
+                        fails_startup_probe,
                         exposed_port: exposed_port.into(),
                         ..pb::TableRows::default()
                     };
@@ -143,10 +160,20 @@ fn rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)>) -> R
             })?),
         };
         let (service, spec_version) = (ServiceId(group.service), group.spec_version);
-        let (is_ailing, task) = (group.is_ailing, TaskId(tasks.next().unwrap_or_default()));
+        let (fails_startup_probe, task) =
+            (group.fails_startup_probe, TaskId(tasks.next().unwrap_or_default()));
         rows.push((
             address,
-            TaskEntry { service, slot, node: *node, standing, spec_version, is_ailing, task, exposed_port },
+            TaskEntry {
+                service,
+                slot,
+                node: *node,
+                standing,
+                spec_version,
+                fails_startup_probe,
+                task,
+                exposed_port,
+            },
         ));
     }
     Ok(())

@@ -94,7 +94,7 @@ numbers! {
     ServiceId = u64: |id| id.0, ServiceId;
     // Zero is a missing value.
     Option<Ipv4Addr> = u32: |at| at.map_or(0, u32::from), |wire| (wire != 0).then(|| wire.into());
-    Option<RaftId> = u64: |seat| seat.map_or(0, |seat| seat.0), |wire| (wire != 0).then_some(RaftId(wire));
+    Option<RaftId> = u64: |member_id| member_id.map_or(0, |member_id| member_id.0), |wire| (wire != 0).then_some(RaftId(wire));
     Option<u32> = u32: Option::unwrap_or_default, |wire| Some(wire).filter(|number| *number != 0);
     // A prefix length. Larger values saturate to `u8::MAX`, which is not valid for any network.
     Option<u8> = u32: |bits| bits.unwrap_or_default().into(), |wire| {

@@ -85,10 +85,10 @@ nested! { Event = pb::Event; }
 
 impl From<Explanation> for pb::Explanation {
     fn from(explanation: Explanation) -> Self {
-        use pb::explanation::{Fact, Refusal};
+        use pb::explanation::{Fact, FilterFailure};
         let Explanation { id, name, summary, facts, waits, refusals, nearest, choice, past } = explanation;
         let fact = |(name, text): (&str, String)| Fact { name: name.into(), text };
-        let refusal = |(reason, nodes)| Refusal { reason, nodes };
+        let refusal = |(reason, nodes)| FilterFailure { reason, nodes };
         Self {
             r#type: String::new(),
             id,
@@ -114,14 +114,14 @@ impl From<Wait> for pb::explanation::Wait {
 
 impl From<Choice> for pb::explanation::Choice {
     fn from(choice: Choice) -> Self {
-        let Choice { rank, of, other, criteria, refused } = choice;
+        let Choice { rank, of, other, criteria, refused: rejected } = choice;
         let criteria = criteria.into_iter().map(|criterion| pb::explanation::Criterion {
             what: criterion.what,
             here: criterion.here,
             there: criterion.there,
             decides: criterion.decides,
         });
-        Self { rank, of, other: other.unwrap_or_default(), criteria: criteria.collect(), refused }
+        Self { rank, of, other: other.unwrap_or_default(), criteria: criteria.collect(), refused: rejected }
     }
 }
 

@@ -22,7 +22,7 @@ mod table;
 mod task;
 
 pub use brief::{Tasks, brief_service, brief_tasks, service_bytes};
-pub use delta::{part, piece, pieces};
+pub use delta::{chunk, chunks, part};
 pub(crate) use field::{OnWire, by_key, field};
 pub(crate) use message::{choices, messages, nested, pair, put, take};
 pub use task::report;

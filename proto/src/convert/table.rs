@@ -33,7 +33,7 @@ pair!((Ipv4Addr, Route) = pb::Route { address, .. });
 
 impl From<&Table> for pb::Table {
     fn from(table: &Table) -> Self {
-        let Table { peers, networks, ports, routed, answers, without_http } = table;
+        let Table { peers, networks, ports, routed, challenge_responses, without_http } = table;
         Self {
             generation: 0,
             without_http: *without_http,
@@ -42,7 +42,7 @@ impl From<&Table> for pb::Table {
             ports: ports.iter().filter(|port| port.host_ip.is_none()).map(Into::into).collect(),
             bound_ports: ports.iter().filter(|port| port.host_ip.is_some()).map(Into::into).collect(),
             routed: routed.to_wire(),
-            answers: answers.to_wire(),
+            challenge_responses: challenge_responses.to_wire(),
         }
     }
 }
@@ -57,7 +57,7 @@ impl TryFrom<pb::Table> for Table {
             networks: by_key("networks", wire.networks, |table: &NetworkTable| table.network.id)?,
             ports: field("ports", [wire.ports, wire.bound_ports].concat())?,
             routed: field("routed", wire.routed)?,
-            answers: field("answers", wire.answers)?,
+            challenge_responses: field("answers", wire.challenge_responses)?,
         })
     }
 }

@@ -4,14 +4,14 @@ use crate::convert::{Invalid, OnWire, Problem, field, messages};
 use crate::v1::store as disk;
 use crate::v1::store::change as wire;
 use bytes::Bytes;
-use rswarm_control::admission::Answer;
+use rswarm_control::admission::RequestResult;
 use rswarm_control::model::Cluster;
 use rswarm_control::state::Object;
 use rswarm_control::{RequestId, level};
 
 messages! {
     Cluster = disk::Cluster {
-        id, meta, name, id_seed, ca_cert_pem, ca_key_pem, tokens, settings, default_network, incarnation,
+        id, meta, name, id_seed, ca_cert_pem, ca_key_pem, tokens, settings, default_network, epoch,
         level, rotation;
         |cluster| {
             cluster.level = cluster.level.max(level::OLDEST);
@@ -53,9 +53,9 @@ impl OnWire<Option<wire::declare::Object>> for Object {
     }
 }
 
-impl OnWire<Option<disk::Answer>> for Answer {
-    fn to_wire(&self) -> Option<disk::Answer> {
-        use disk::answer::What;
+impl OnWire<Option<disk::RequestResult>> for RequestResult {
+    fn to_wire(&self) -> Option<disk::RequestResult> {
+        use disk::request_result::What;
         let what = match self {
             Self::Done => None,
             Self::Service(id) => Some(What::Service(id.to_wire())),
@@ -65,12 +65,12 @@ impl OnWire<Option<disk::Answer>> for Answer {
             Self::Payload(id) => Some(What::Payload(id.to_wire())),
             Self::Session { epoch } => Some(What::Session(*epoch)),
         };
-        Some(disk::Answer { what })
+        Some(disk::RequestResult { what })
     }
 
-    fn from_wire(wire: Option<disk::Answer>) -> Result<Self, Invalid> {
-        use disk::answer::What;
-        match wire.and_then(|answer| answer.what) {
+    fn from_wire(wire: Option<disk::RequestResult>) -> Result<Self, Invalid> {
+        use disk::request_result::What;
+        match wire.and_then(|response| response.what) {
             None => Ok(Self::Done),
             Some(What::Service(id)) => field("service", id).map(Self::Service),
             Some(What::Network(id)) => field("network", id).map(Self::Network),

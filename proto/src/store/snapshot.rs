@@ -87,8 +87,12 @@ pub fn write_snapshot(state: &State, to: &mut dyn Write) -> io::Result<()> {
         }
         to.put(What::Task(task_without_spec(&task)))?;
     }
-    for (request, at, answer) in snapshot.requests {
-        to.put(What::Request(Request { request: request.to_wire(), at_ms: at.0, answer: answer.to_wire() }))?;
+    for (request, at, response) in snapshot.requests {
+        to.put(What::Request(Request {
+            request: request.to_wire(),
+            at_ms: at.0,
+            answer: response.to_wire(),
+        }))?;
     }
     to.put(What::Forgotten(Forgotten { index: forgotten }))?;
     for event in snapshot.events {
@@ -177,9 +181,9 @@ macro_rules! records {
                     let spec = spec.ok_or_else(|| Invalid::new("spec", Problem::Missing))?;
                     snapshot.tasks.push(Arc::new(task(wire, spec.clone())?));
                 }
-                What::Request(Request { request, at_ms, answer }) => {
-                    let (request, answer) = (field("request", request)?, field("answer", answer)?);
-                    snapshot.requests.push((request, Timestamp(at_ms), answer));
+                What::Request(Request { request, at_ms, answer: response }) => {
+                    let (request, response) = (field("request", request)?, field("answer", response)?);
+                    snapshot.requests.push((request, Timestamp(at_ms), response));
                 }
                 What::Forgotten(Forgotten { index }) => snapshot.forgotten = index,
                 What::Happened(Happened { event }) => snapshot.events.push(field("event", event)?),

@@ -9,12 +9,12 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use prost::Message;
 use rswarm_control::assignment::{Assignment, Difference};
-use rswarm_control::endpoints::{NodesNews, Part, PartDelta, SectionNews, Table};
+use rswarm_control::endpoints::{NodesDelta, Part, PartDelta, SectionDelta, Table};
 use rswarm_control::model::Node;
 use rswarm_control::{
     Change, NetworkId, NodeId, PayloadId, Proposal, Report, Snapshot, State, TaskId, Timestamp,
 };
-use rswarm_proto::convert::{part, pieces};
+use rswarm_proto::convert::{chunks, part};
 use rswarm_proto::store::{decode_proposal, encode_proposal, read_snapshot, write_snapshot};
 use rswarm_proto::v1 as pb;
 use std::collections::{BTreeMap, BTreeSet};
@@ -182,10 +182,10 @@ fn from_node() -> BTreeMap<String, Vec<u8>> {
         What::Hello(pb::Hello {
             hostname: "n1".into(),
             description: node.description,
-            incarnation: 1 << 32 | 7,
-            seat: 3,
-            seat_lost: true,
-            follows_news: true,
+            epoch: 1 << 32 | 7,
+            member_id: 3,
+            member_id_lost: true,
+            follows_updates: true,
             follows_steps: true,
             addr: String::new(),
         }),
@@ -212,9 +212,10 @@ fn to_node() -> BTreeMap<String, Vec<u8>> {
     let assignment = drawn(Assignment::sample(), |all| pb::Assignment::from(all).encoded_len());
     let difference = drawn(Difference::sample(), |all| pb::AssignmentDifference::from(all).encoded_len());
     let table = drawn(Table::sample(), |table| pb::Table::from(table).encoded_len());
-    let size = |piece: &_| part(piece).len();
-    let section = <(Part, SectionNews)>::sample().prop_map(|(part, news)| PartDelta::Section(part, news));
-    let pieces = [drawn(NodesNews::sample().prop_map(PartDelta::Nodes), size), drawn(section, size)];
+    let size = |chunk: &_| part(chunk).len();
+    let section =
+        <(Part, SectionDelta)>::sample().prop_map(|(part, update)| PartDelta::Section(part, update));
+    let chunks = [drawn(NodesDelta::sample().prop_map(PartDelta::Nodes), size), drawn(section, size)];
     let manager = pb::Manager {
         node_id: NodeId(7).to_string(),
         addr: "192.0.2.1:2377".into(),
@@ -229,23 +230,23 @@ fn to_node() -> BTreeMap<String, Vec<u8>> {
             role: pb::Role::Manager.into(),
             raft_id: 5,
             leader_id: NodeId(7).to_string(),
-            incarnation: 1 << 32 | 7,
+            epoch: 1 << 32 | 7,
         }),
-        What::Refusal(pb::Refusal {
-            reason: pb::refusal::Reason::Outdated.into(),
-            words: "it goes on without".into(),
-            incarnation: 1 << 32 | 7,
+        What::Rejection(pb::Rejection {
+            reason: pb::rejection::Reason::Outdated.into(),
+            message: "it goes on without".into(),
+            epoch: 1 << 32 | 7,
         }),
         What::Table((&table).into()),
         What::Difference((&difference).into()),
-        What::News(pb::TableNews {
+        What::Update(pb::TableUpdate {
             follows: 11,
             generation: 12,
-            parts: pieces.iter().map(part).collect(),
+            parts: chunks.iter().map(part).collect(),
             left: vec![7],
         }),
         What::Roots(pb::Roots { ca_pem: "root".into(), also: vec!["next".into()], wanted: "d2".into() }),
-        What::Payload(pb::PayloadPiece {
+        What::Payload(pb::PayloadChunk {
             payload: PayloadId(13).to_string(),
             bytes: "some of it".into(),
             continued: true,
@@ -259,8 +260,8 @@ fn to_node() -> BTreeMap<String, Vec<u8>> {
 /// A table delta part in its older form, without delta-encoded rows.
 fn without_steps(part: bytes::Bytes) -> bytes::Bytes {
     let mut part = pb::TablePart::decode(part).expect("it was just encoded");
-    if let Some(pb::table_part::What::Section(news)) = &mut part.what {
-        for rows in news.rows.iter_mut().chain(&mut news.turned).chain(&mut news.gone) {
+    if let Some(pb::table_part::What::Section(update)) = &mut part.what {
+        for rows in update.rows.iter_mut().chain(&mut update.turned).chain(&mut update.gone) {
             let (mut address, mut slot) = (0u32, 0u64);
             for step in std::mem::take(&mut rows.address_steps) {
                 address = address.wrapping_add_signed(step);
@@ -306,19 +307,19 @@ fn forms_of_sessions_are_read_for_good() {
                 let again =
                     pb::Table::from(&Table::try_from(wire.clone()).unwrap_or_else(|error| wrong(error)));
                 // Two fields of a backend only exist for older nodes, which read but do not use them.
-                let mut said = wire.clone();
-                let entries = said.networks.iter_mut().flat_map(|network| &mut network.services);
+                let mut output = wire.clone();
+                let entries = output.networks.iter_mut().flat_map(|network| &mut network.services);
                 let backends = entries.flat_map(|entry| &mut entry.backends);
-                for backend in backends.chain(said.ports.iter_mut().flat_map(|port| &mut port.backends)) {
+                for backend in backends.chain(output.ports.iter_mut().flat_map(|port| &mut port.backends)) {
                     (backend.task, backend.network) = (TaskId(0).to_string(), NetworkId(0).to_string());
                 }
-                assert_eq!(again, said, "{name} of {version} says something else today");
+                assert_eq!(again, output, "{name} of {version} says something else today");
             }
-            Some(What::News(wire)) => {
-                let pieces = pieces(wire).unwrap_or_else(|error| wrong(error));
-                let again: Vec<_> = pieces.iter().map(part).collect();
+            Some(What::Update(wire)) => {
+                let chunks = chunks(wire).unwrap_or_else(|error| wrong(error));
+                let again: Vec<_> = chunks.iter().map(part).collect();
                 // In the older form, rows contain their addresses and slots without delta encoding.
-                let said_so = name == "news";
+                let said_so = name == "update";
                 wire.parts =
                     again.into_iter().map(|part| if said_so { without_steps(part) } else { part }).collect();
             }

@@ -4,7 +4,7 @@ use super::sample::{Sample, wrapped};
 use proptest::prelude::*;
 use proptest::strategy::Union;
 use rswarm_control::model::*;
-use rswarm_control::state::Answer;
+use rswarm_control::state::RequestResult;
 use rswarm_control::{Change, NewTask, Report, Rollback, Snapshot, Timestamp, each_declared, each_table};
 use std::any::Any;
 use std::sync::Arc;

@@ -4,8 +4,8 @@ use super::sample::{Sample, keyed, wrapped};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use rswarm_control::endpoints::{
-    Backend, Discovery, NetworkTable, NodeEntry, NodesNews, Part, PartDelta, PublishedPort, Route,
-    RoutedService, SectionNews, ServiceAccess, ServiceEntry, Table, TaskEntry, TrafficState,
+    Backend, Discovery, NetworkTable, NodeEntry, NodesDelta, Part, PartDelta, PublishedPort, Route,
+    RoutedService, SectionDelta, ServiceAccess, ServiceEntry, Table, TaskEntry, TrafficState,
 };
 use rswarm_control::http::HttpSource;
 use rswarm_control::model::Slot;
@@ -14,7 +14,7 @@ choices! { TrafficState { Routed, Serving, Draining } }
 
 structs! {
     Table {
-        peers, networks: keyed(|table: &NetworkTable| table.network.id), routed, answers, without_http,
+        peers, networks: keyed(|table: &NetworkTable| table.network.id), routed, challenge_responses, without_http,
         ports: <Vec<PublishedPort>>::sample().prop_map(|mut ports| {
             ports.sort_by_key(|port| port.host_ip.is_some());
             ports
@@ -36,16 +36,16 @@ structs! {
     }
     RoutedService { service, name, http, labels, source, exposed_port, vni, backends }
     HttpSource { routes, labels, settings, port, names }
-    NodesNews { whole, places: pairs(4), gone }
+    NodesDelta { whole, places: pairs(4), gone }
     NodeEntry { id, addr, status, without_http, hostname }
     ServiceAccess { name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow, http, http_labels, http_source }
     Discovery { stack, hostname, domainname }
-    TaskEntry { service, slot, node, standing, spec_version, is_ailing, task, exposed_port }
+    TaskEntry { service, slot, node, standing, spec_version, fails_startup_probe, task, exposed_port }
 }
 
 samples! {
     Part = prop_oneof![Just(Part::Published), wrapped(Part::Network)];
-    SectionNews = fields!(SectionNews {
+    SectionDelta = fields!(SectionDelta {
         whole,
         network,
         services,
@@ -53,21 +53,21 @@ samples! {
         rows: pairs(9),
         turned: pairs(9),
         rows_gone: vec(Sample::sample(), 0..9),
-        answers,
+        challenge_responses,
         answers_gone,
     })
-    .prop_map(|mut news| {
-        news.rows.sort_by_key(|((vni, _), row)| {
+    .prop_map(|mut update| {
+        update.rows.sort_by_key(|((vni, _), row)| {
             let is_global = matches!(row.slot, Slot::Node(_));
-            (row.service, *vni, row.standing, is_global, row.spec_version, row.is_ailing, row.task.0 != 0)
+            (row.service, *vni, row.standing, is_global, row.spec_version, row.fails_startup_probe, row.task.0 != 0)
         });
-        news.turned.sort_by_key(|((vni, _), standing)| (*vni, *standing));
-        news.rows_gone.sort_by_key(|(vni, _)| *vni);
-        news
+        update.turned.sort_by_key(|((vni, _), standing)| (*vni, *standing));
+        update.rows_gone.sort_by_key(|(vni, _)| *vni);
+        update
     });
     PartDelta = prop_oneof![
         wrapped(PartDelta::Nodes),
-        (Part::sample(), SectionNews::sample()).prop_map(|(part, news)| PartDelta::Section(part, news)),
+        (Part::sample(), SectionDelta::sample()).prop_map(|(part, update)| PartDelta::Section(part, update)),
     ];
 }
 

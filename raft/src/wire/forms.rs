@@ -9,7 +9,7 @@ use super::*;
 use crate::types::{Command, Contact, LeaderId, Membership, Payload, SnapshotMeta, StoredMembership, Vote};
 
 const IDENTITY: ClusterIdentity =
-    ClusterIdentity { cluster: ClusterTag(0x0102_0304), incarnation: ClusterEpoch(1 << 32 | 7) };
+    ClusterIdentity { cluster: ClusterTag(0x0102_0304), epoch: ClusterEpoch(1 << 32 | 7) };
 
 fn name(body: &Body) -> &'static str {
     match body {
@@ -56,7 +56,7 @@ fn bodies() -> Vec<Body> {
         entries: entries.map(|entry| EntryPb::from(&entry)).collect(),
         full: vec![3],
     };
-    let ask = VoteRequestPb { vote, last: Some(pb(7)), transfer: true };
+    let request = VoteRequestPb { vote, last: Some(pb(7)), transfer: true };
     let meta = SnapshotMeta {
         last_log_id: Some(id(7)),
         last_membership: StoredMembership::new(Some(id(5)), membership),
@@ -71,8 +71,8 @@ fn bodies() -> Vec<Body> {
             waiting_us: 700,
             median_us: 80,
         }),
-        Body::Vote(ask),
-        Body::PreVote(ask),
+        Body::Vote(request),
+        Body::PreVote(request),
         Body::VoteDone(VoteDonePb { vote, granted: true, last: Some(pb(7)), removed_by: Some(6) }),
         Body::Transfer(TransferPb { from: vote, to: 3, last: Some(pb(7)) }),
         Body::TransferDone(TransferDonePb {
@@ -107,8 +107,8 @@ fn understood(body: Body) -> Body {
             let frame = seal_append(IDENTITY, RaftId(2), RaftId(3), &request, full);
             open(IDENTITY, RaftId(3), frame).expect("it was just sealed").1
         }
-        Body::Vote(ask) => Body::Vote(VoteRequest::from(ask).into()),
-        Body::PreVote(ask) => Body::PreVote(VoteRequest::from(ask).into()),
+        Body::Vote(query) => Body::Vote(VoteRequest::from(query).into()),
+        Body::PreVote(query) => Body::PreVote(VoteRequest::from(query).into()),
         Body::VoteDone(done) => Body::VoteDone(VoteDonePb::new(done.into(), done.removed_by)),
         Body::SnapshotBegin(begin) => {
             let meta = SnapshotMeta::try_from(begin.meta).expect("it made sense once");

@@ -215,8 +215,8 @@ async fn managers_agree_on_one_order() {
     assert_eq!(cluster.agreed().await.len(), 501);
 
     let follower = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
-    let refused = cluster.log(follower).propose("no".into()).await;
-    assert_eq!(refused, Err(ProposeError::NotLeader { leader: Some(member(leader)) }));
+    let rejected = cluster.log(follower).propose("no".into()).await;
+    assert_eq!(rejected, Err(ProposeError::NotLeader { leader: Some(member(leader)) }));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -224,8 +224,8 @@ async fn a_command_that_is_too_large_is_refused() {
     let cluster = Cluster::start(1).await;
     let bytes = rswarm_raft::COMMAND_BYTES_MAX;
     cluster.log(1).propose(vec![1; bytes].into()).await.unwrap();
-    let refused = cluster.log(1).propose(vec![1; bytes + 1].into()).await;
-    assert_eq!(refused, Err(ProposeError::TooLarge { bytes: bytes + 1 }));
+    let rejected = cluster.log(1).propose(vec![1; bytes + 1].into()).await;
+    assert_eq!(rejected, Err(ProposeError::TooLarge { bytes: bytes + 1 }));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -252,8 +252,8 @@ async fn two_of_five_managers_may_be_lost_and_a_third_loss_stops_the_cluster() {
     let leader = cluster.leader().await;
     cluster.kill(leader);
     for id in cluster.ids() {
-        let refused = cluster.log(id).propose("too few".into()).await;
-        assert!(refused.is_err());
+        let rejected = cluster.log(id).propose("too few".into()).await;
+        assert!(rejected.is_err());
         let unread = cluster.log(id).read_index().await;
         assert!(matches!(unread, Err(ReadError::NoLeader | ReadError::Unavailable(_))), "{unread:?}");
     }
@@ -377,8 +377,8 @@ async fn a_leader_cut_off_from_the_majority_refuses_and_submits() {
     let begun = Instant::now();
     let lost = cluster.log(old).propose("lost".into()).await;
     assert!(matches!(lost, Err(ProposeError::Unknown(_) | ProposeError::Unavailable)), "{lost:?}");
-    let refused = cluster.log(old).propose("refused".into()).await;
-    assert_eq!(refused, Err(ProposeError::Unavailable));
+    let rejected = cluster.log(old).propose("refused".into()).await;
+    assert_eq!(rejected, Err(ProposeError::Unavailable));
     assert!(cluster.log(old).read_index().await.is_err());
     assert!(begun.elapsed() < Duration::from_secs(10), "nobody should wait for the whole timeout");
 
@@ -404,8 +404,8 @@ async fn reads_on_any_member_see_acknowledged_entries() {
     }
     let leader = cluster.leader().await;
     let follower = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
-    let asked = || cluster.network.calls(RaftId(follower), RaftId(leader));
-    let before = asked();
+    let requested = || cluster.network.calls(RaftId(follower), RaftId(leader));
+    let before = requested();
     let mut reads = tokio::task::JoinSet::new();
     for _ in 0..500 {
         let log = cluster.log(follower).clone();
@@ -414,8 +414,11 @@ async fn reads_on_any_member_see_acknowledged_entries() {
     while let Some(read) = reads.join_next().await {
         read.unwrap().unwrap();
     }
-    let asked = asked() - before;
-    assert!((1..250).contains(&asked), "500 reads at a follower share what they ask the leader: {asked}");
+    let requested = requested() - before;
+    assert!(
+        (1..250).contains(&requested),
+        "500 reads at a follower share what they ask the leader: {requested}"
+    );
     cluster.network.partition(&[RaftId(follower)]);
     assert!(matches!(cluster.log(follower).read_index().await, Err(ReadError::Unavailable(_))));
 }
@@ -514,8 +517,8 @@ async fn members_come_and_go() {
     cluster.open(5).await;
     cluster.log(now).add(member(5), MemberRole::Voter, TIMEOUT).await.unwrap();
     cluster.network.unplug(RaftId(other));
-    let refused = cluster.log(now).remove(RaftId(5)).await;
-    assert_eq!(refused, Err(ChangeError::WouldLoseQuorum));
+    let rejected = cluster.log(now).remove(RaftId(5)).await;
+    assert_eq!(rejected, Err(ChangeError::WouldLoseQuorum));
     // … but the unresponsive one can.
     cluster.log(now).remove(RaftId(other)).await.unwrap();
     cluster.kill(other);
@@ -567,8 +570,8 @@ async fn files_of_another_manager_are_refused() {
         let file = file.unwrap();
         std::fs::copy(file.path(), cluster.dir(2).join(file.file_name())).unwrap();
     }
-    let refused = cluster.try_open(2).await;
-    assert!(matches!(refused, Err(OpenError::Foreign { id: RaftId(1), cluster: CLUSTER, .. })));
+    let rejected = cluster.try_open(2).await;
+    assert!(matches!(rejected, Err(OpenError::Foreign { id: RaftId(1), cluster: CLUSTER, .. })));
     // Without their key, the files are useless.
     std::fs::remove_file(cluster.dir(2).join("raft.key")).unwrap();
     assert!(cluster.try_open(2).await.is_err());

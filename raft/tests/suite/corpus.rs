@@ -130,9 +130,9 @@ fn damage(bytes: &mut Vec<u8>, seed: u64) {
         2 => bytes[at..(at + 64).min(len)].fill(0),
         3 => bytes.extend_from_within(at..(at + 200).min(len)),
         4 => {
-            let piece: Vec<u8> = bytes[at..(at + 100).min(len)].to_vec();
-            let end = (other + piece.len()).min(len);
-            bytes[other..end].copy_from_slice(&piece[..end - other]);
+            let chunk: Vec<u8> = bytes[at..(at + 100).min(len)].to_vec();
+            let end = (other + chunk.len()).min(len);
+            bytes[other..end].copy_from_slice(&chunk[..end - other]);
         }
         _ => bytes[at..(at + 4).min(len)].fill(0xff),
     }
@@ -155,7 +155,7 @@ async fn read_or_refused(corpus: &Path) {
     let kinds = |suffix: &str| files.iter().filter(|name| name.to_str().unwrap().ends_with(suffix)).count();
     assert!(kinds(".wal") > 0 && kinds(".snapshot") > 0 && kinds(".key") > 0, "the corpus is incomplete");
 
-    let (mut opened, mut refused) = (0, 0);
+    let (mut opened, mut rejected) = (0, 0);
     // With seed 0, the first file stays undamaged.
     for (number, name) in (0..).zip(&files) {
         for seed in 0..DAMAGES {
@@ -173,7 +173,7 @@ async fn read_or_refused(corpus: &Path) {
                 Ok(opened) => opened,
                 Err(error) => {
                     assert!(bytes != before, "what is whole was refused: {error}");
-                    refused += 1;
+                    rejected += 1;
                     continue;
                 }
             };
@@ -195,5 +195,5 @@ async fn read_or_refused(corpus: &Path) {
             log.shutdown().await;
         }
     }
-    assert!(opened > 10 && refused > 100, "{opened} were read and {refused} refused");
+    assert!(opened > 10 && rejected > 100, "{opened} were read and {rejected} refused");
 }

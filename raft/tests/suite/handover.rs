@@ -11,7 +11,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use rswarm_raft::memory::{Network, Nothing};
 use rswarm_raft::{
-    Answers, ClusterTag, Config, Exchange, Frames, Log, Member, MemberRole, RaftId, Transport,
+    ClusterTag, Config, Exchange, Frames, Log, Member, MemberRole, RaftId, ResponseStream, Transport,
 };
 
 const ENTRIES: usize = 4000;
@@ -29,7 +29,7 @@ impl Transport for Counted {
         self.inner.call(to, frame, deadline)
     }
 
-    fn append<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, Answers> {
+    fn append<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, ResponseStream> {
         self.streams.fetch_add(1, Ordering::Relaxed);
         let bytes = self.bytes.clone();
         let frames = frames.inspect(move |frame| {

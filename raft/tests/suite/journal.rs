@@ -24,11 +24,11 @@ impl StateMachine for Journal {
     fn apply(&mut self, entries: Vec<Entry>) -> Vec<Bytes> {
         assert!(entries.iter().all(|entry| entry.bytes != "panic"), "asked to");
         let mut lines = self.0.lock().unwrap();
-        let answer = |entry: Entry| {
+        let response = |entry: Entry| {
             lines.push((entry.index, entry.bytes));
             Bytes::from(lines.len().to_string())
         };
-        entries.into_iter().map(answer).collect()
+        entries.into_iter().map(response).collect()
     }
 
     fn freeze(&self) -> Box<dyn Frozen> {

@@ -109,7 +109,7 @@ async fn a_survivor_goes_on_alone_and_the_old_managers_are_no_second_truth() {
     propose(&survivor, "after").await;
     assert!(survivor.journal.has("before"), "nothing was lost");
     let status = survivor.log.status();
-    assert_eq!((status.incarnation, status.voters.len()), (second, 1));
+    assert_eq!((status.epoch, status.voters.len()), (second, 1));
 
     // The two old managers are a majority of the membership that they know.
     let old = [site.open(2).await, site.open(3).await];
@@ -125,7 +125,7 @@ async fn a_survivor_goes_on_alone_and_the_old_managers_are_no_second_truth() {
     assert!(!survivor.journal.has("stale"));
 
     // A machine that knows of the new epoch does not open the old log, and joins under a new ID.
-    let known = Config { incarnation: second, ..site.config(2) };
+    let known = Config { epoch: second, ..site.config(2) };
     let again = site.open_with(known.clone()).await.map(drop);
     assert!(matches!(again, Err(OpenError::Outdated { found: ClusterEpoch::FIRST, .. })), "{again:?}");
     wipe(&site.dir(2)).unwrap();
@@ -133,7 +133,7 @@ async fn a_survivor_goes_on_alone_and_the_old_managers_are_no_second_truth() {
     survivor.log.add(member(4), MemberRole::Voter, TIMEOUT).await.unwrap();
     has(&newcomer, "before").await;
     has(&newcomer, "later").await;
-    assert_eq!(newcomer.log.status().incarnation, second);
+    assert_eq!(newcomer.log.status().epoch, second);
     for manager in [survivor, newcomer] {
         site.close(manager).await;
     }
@@ -151,7 +151,7 @@ async fn an_incarnation_outlives_restarts_and_compaction() {
     for round in 0..2 {
         let survivor = site.open(2).await;
         propose(&survivor, "after").await;
-        assert_eq!(survivor.log.status().incarnation, forced, "in round {round}");
+        assert_eq!(survivor.log.status().epoch, forced, "in round {round}");
         survivor.log.snapshot().await.unwrap();
         until(&survivor, "a snapshot is made", |status| status.snapshot > 0).await;
         assert!(survivor.journal.has("before"));
@@ -216,8 +216,8 @@ async fn a_leader_lost_in_the_midst_of_a_change_leaves_none_half_done() {
 async fn a_log_that_begins_with_a_state_from_elsewhere_goes_on_from_there_and_takes_others_in() {
     const INDEX: u64 = 1 << 30;
     let site = Site::new();
-    let incarnation = ClusterEpoch::FIRST.next(5);
-    let config = || Config { incarnation, ..site.config(1001) };
+    let epoch = ClusterEpoch::FIRST.next(5);
+    let config = || Config { epoch, ..site.config(1001) };
     let begin = |lines: &[&'static str]| {
         let config = config();
         let lines = lines.iter().map(|line| (INDEX, Bytes::from_static(line.as_bytes())));
@@ -230,7 +230,7 @@ async fn a_log_that_begins_with_a_state_from_elsewhere_goes_on_from_there_and_ta
 
     let one = site.open_with(config()).await.unwrap();
     one.log.wait(TIMEOUT, Status::is_leader).await.expect("it is alone");
-    assert_eq!(one.log.status().incarnation, incarnation);
+    assert_eq!(one.log.status().epoch, epoch);
     let proposed = one.log.propose(Bytes::from_static(b"c")).await.unwrap();
     assert!(proposed.index > INDEX);
     assert!(["a", "b", "c"].iter().all(|line| one.journal.has(line)));
@@ -239,7 +239,7 @@ async fn a_log_that_begins_with_a_state_from_elsewhere_goes_on_from_there_and_ta
     site.close(one).await;
     let one = site.open_with(config()).await.unwrap();
     one.log.wait(TIMEOUT, Status::is_leader).await.expect("it is alone");
-    let two = site.open_with(Config { incarnation, ..site.config(1002) }).await.unwrap();
+    let two = site.open_with(Config { epoch, ..site.config(1002) }).await.unwrap();
     one.log.add(member(1002), MemberRole::Voter, TIMEOUT).await.unwrap();
     two.log.read_index().await.unwrap();
     for manager in [&one, &two] {

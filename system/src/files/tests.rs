@@ -46,14 +46,14 @@ fn copied_files_are_named_as_by_cp() {
     put(to.path(), "/dir", &Target { contents: true, ..named("src") }, &tree).unwrap();
     assert!(there("dir/deep/file").exists());
     put(to.path(), "/dir", &Target::default(), &file).unwrap();
-    for (path, target, archive, words) in [
+    for (path, target, archive, message) in [
         ("/new", named("src"), &tree, "is not a directory"),
         ("/none/", named("file"), &file, "no such directory"),
         ("/none/file", named("file"), &file, "/none"),
         ("/none", Target::default(), &file, "not a directory"),
     ] {
         let error = put(to.path(), path, &target, archive).expect_err(path).to_string();
-        assert!(error.contains(words), "{path}: {error}");
+        assert!(error.contains(message), "{path}: {error}");
     }
 }
 

@@ -36,9 +36,9 @@ type Numbers = [Option<u32>; 4];
 
 static CALLS: LazyLock<BTreeMap<&'static str, Numbers>> = LazyLock::new(|| {
     let line = |line: &'static str| {
-        let mut words = line.split(' ');
-        let name = words.next().unwrap_or_default();
-        (name, std::array::from_fn(|_| words.next()?.parse().ok()))
+        let mut message = line.split(' ');
+        let name = message.next().unwrap_or_default();
+        (name, std::array::from_fn(|_| message.next()?.parse().ok()))
     };
     include_str!("calls.txt").lines().filter(|line| !line.starts_with('#')).map(line).collect()
 });

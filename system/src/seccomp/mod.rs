@@ -370,8 +370,8 @@ mod tests {
                 "the rule for dup: argument index 9 is out of range",
             ),
         ] {
-            let refused = check_seccomp(text).unwrap_err();
-            assert!(refused.contains(why), "{refused}");
+            let rejected = check_seccomp(text).unwrap_err();
+            assert!(rejected.contains(why), "{rejected}");
         }
     }
 }

@@ -74,14 +74,14 @@ pub struct Cpu {
     /// Node to change
     node: String,
     /// CPU limit for the daemon, as a percentage of one CPU; with --backend vm, it applies to the whole VM
-    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(i64::from(lab::PROCESSOR_MIN)..))]
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(i64::from(lab::CPU_MIN)..))]
     percent: Option<u32>,
 }
 
 impl Cpu {
     /// Runs the command.
     pub fn run(self, out: &mut impl Write) -> Result<()> {
-        self.lab.open()?.set_processor(&self.node, self.percent)?;
+        self.lab.open()?.set_cpu(&self.node, self.percent)?;
         let message = match self.percent {
             Some(percent) => format!("a CPU limit of {percent}% until it is powered off"),
             None => "no CPU limit".to_owned(),

@@ -179,7 +179,7 @@ fn answer(stream: TcpStream, key: &str, environment: &[(OsString, OsString)]) ->
     match serde_json::from_str(&request).context("no such request")? {
         Request::Orders => join(stream, UnixStream::connect(ORDERS)?),
         Request::Daemon => join(stream, UnixStream::connect(SOCKET)?),
-        Request::Run(words) => run(&stream, &words, environment),
+        Request::Run(message) => run(&stream, &message, environment),
         Request::Reach(address, millis) => {
             let reached = crate::lab::node::reach(address, Duration::from_millis(millis));
             let word = match reached {
@@ -219,8 +219,8 @@ fn run(stream: &TcpStream, words: &[String], environment: &[(OsString, OsString)
     let mut child = match spawned {
         Ok(child) => child,
         Err(error) => {
-            let said = format!("cannot run {program}: {error}\n");
-            send(stream, Kind::Error, said.as_bytes())?;
+            let message = format!("cannot run {program}: {error}\n");
+            send(stream, Kind::Error, message.as_bytes())?;
             let missing = error.kind() == std::io::ErrorKind::NotFound;
             send(stream, Kind::Ended, &(if missing { 127_i32 } else { 126 }).to_be_bytes())?;
             stream.end(Shutdown::Write);
@@ -230,7 +230,7 @@ fn run(stream: &TcpStream, words: &[String], environment: &[(OsString, OsString)
     };
     let group = Pid::from_raw(child.id() as i32);
     let out = Arc::new(Mutex::new(stream.try_clone()?));
-    let said = [
+    let message = [
         (Kind::Output, child.stdout.take().map(OwnedFd::from)),
         (Kind::Error, child.stderr.take().map(OwnedFd::from)),
     ]
@@ -254,7 +254,7 @@ fn run(stream: &TcpStream, words: &[String], environment: &[(OsString, OsString)
     *ended.lock().unwrap_or_else(PoisonError::into_inner) = true;
     let status = child.wait().context("cannot wait for a command")?;
     let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0));
-    let [output, error] = said;
+    let [output, error] = message;
     for thread in [output, error] {
         settle(thread);
     }
@@ -267,10 +267,10 @@ fn run(stream: &TcpStream, words: &[String], environment: &[(OsString, OsString)
 /// Waits for the last output of a command. A background process of the command may hold the pipe open for
 /// ever.
 fn settle(thread: thread::JoinHandle<()>) {
-    let (told, ended) = std::sync::mpsc::channel();
+    let (report, ended) = std::sync::mpsc::channel();
     thread::spawn(move || {
         let _ = thread.join();
-        let _ = told.send(());
+        let _ = report.send(());
     });
     let _ = ended.recv_timeout(Duration::from_millis(500));
 }
@@ -379,7 +379,7 @@ mod tests {
     fn a_client_without_the_key_gets_nothing() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let asked = thread::spawn(move || {
+        let requested = thread::spawn(move || {
             let mut stream = TcpStream::connect(address).unwrap();
             stream.write_all(b"guess\n{\"run\":[\"true\"]}\n").unwrap();
             let mut output = String::new();
@@ -388,6 +388,6 @@ mod tests {
         });
         let (stream, _) = listener.accept().unwrap();
         assert!(answer(stream, "key", &[]).is_err());
-        assert_eq!(asked.join().unwrap(), "");
+        assert_eq!(requested.join().unwrap(), "");
     }
 }

@@ -278,24 +278,24 @@ impl Supervisor {
     fn obey(&self, stream: &UnixStream) -> Result<()> {
         stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
         let order = agent::line(stream)?;
-        let answer = self.execute(order.trim()).unwrap_or_else(|error| format!("error: {error:#}"));
+        let response = self.execute(order.trim()).unwrap_or_else(|error| format!("error: {error:#}"));
         let mut stream = stream;
-        Ok(writeln!(stream, "{}", answer.replace('\n', " "))?)
+        Ok(writeln!(stream, "{}", response.replace('\n', " "))?)
     }
 
     fn execute(&self, order: &str) -> Result<String> {
-        let ask = |command: &str, arguments| monitor::ask(Path::new(MONITOR), command, &arguments);
+        let request = |command: &str, arguments| monitor::ask(Path::new(MONITOR), command, &arguments);
         match order.split(' ').collect::<Vec<_>>()[..] {
             ["booted"] => Ok(self.wait_until_up()),
             ["reboots"] => Ok(self.state().reboots.to_string()),
             ["power"] => Ok(if self.state().is_paused { "paused" } else { "on" }.into()),
             ["pause"] => {
-                ask("stop", json!({}))?;
+                request("stop", json!({}))?;
                 self.state().is_paused = true;
                 Ok("paused".into())
             }
             ["resume"] => {
-                ask("cont", json!({}))?;
+                request("cont", json!({}))?;
                 self.state().is_paused = false;
                 Ok("on".into())
             }
@@ -307,9 +307,9 @@ impl Supervisor {
                     self.hang_up();
                     return Ok("booting".into());
                 }
-                ask("system_reset", json!({}))?;
+                request("system_reset", json!({}))?;
                 self.hang_up();
-                ask("cont", json!({}))?;
+                request("cont", json!({}))?;
                 Ok("booting".into())
             }
             ["throttle", writes] => {
@@ -319,7 +319,7 @@ impl Supervisor {
                 let mut limits: serde_json::Map<String, serde_json::Value> = none.into_iter().collect();
                 limits.insert("iops_wr".into(), json!(writes));
                 limits.insert("device".into(), json!(DISK));
-                ask("block_set_io_throttle", limits.into())?;
+                request("block_set_io_throttle", limits.into())?;
                 Ok("throttled".into())
             }
             ["disk", how] => {
@@ -346,9 +346,9 @@ impl Supervisor {
         let mut stream = self.call(&serde_json::to_string(&Request::Orders)?)?;
         stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
         writeln!(stream, "{order}")?;
-        let mut answer = String::new();
-        BufReader::new(stream.take(agent::LINE_MAX)).read_line(&mut answer)?;
-        ensure!(!answer.is_empty(), "the VM sent no response");
-        Ok(answer.trim().to_owned())
+        let mut response = String::new();
+        BufReader::new(stream.take(agent::LINE_MAX)).read_line(&mut response)?;
+        ensure!(!response.is_empty(), "the VM sent no response");
+        Ok(response.trim().to_owned())
     }
 }

@@ -154,7 +154,7 @@ impl Parts<'_> {
     /// Adds the arguments of a machine that runs from its initramfs.
     fn boot_initramfs(&self, command: &mut Command, accelerated: bool) -> Result<()> {
         let kernel = Kernel::find()?;
-        command.args(qemu::processor(accelerated));
+        command.args(qemu::cpu(accelerated));
         command.arg("-kernel").arg(&kernel.image).arg("-initrd").arg(image_for(self.lab, &kernel));
         command.args(["-append", &format!("console=ttyS0 quiet {}", qemu::parameters(accelerated))]);
         self.add_disks(command, DISK_FILE, "raw");
@@ -166,7 +166,7 @@ impl Parts<'_> {
 
     /// Adds the arguments of a machine that boots Debian from its disk.
     fn boot_debian(&self, command: &mut Command, accelerated: bool) {
-        let [accel, accelerator, cpu, model] = qemu::processor(accelerated);
+        let [accel, accelerator, cpu, model] = qemu::cpu(accelerated);
         // This model has AES-NI but no AVX and no five-level paging, which are slow to emulate.
         command.args([accel, accelerator, cpu, if accelerated { model } else { "Westmere,+rdrand" }]);
         command.arg("-kernel").arg(self.lab.join(debian::KERNEL));

@@ -62,9 +62,9 @@ pub(in crate::lab) fn reaches(case: Process, target: SocketAddr, bound: Duration
     let millis = u64::try_from(bound.as_millis()).unwrap_or(u64::MAX);
     let stream = begin(case, &Request::Reach(target, millis))?;
     stream.set_read_timeout(Some(bound + MARGIN))?;
-    let mut answer = String::new();
-    BufReader::new(stream.take(10_000)).read_line(&mut answer)?;
-    match answer.trim() {
+    let mut response = String::new();
+    BufReader::new(stream.take(10_000)).read_line(&mut response)?;
+    match response.trim() {
         "yes" => Ok(true),
         "no" => Ok(false),
         other => bail!("cannot probe {target}: {other}"),

@@ -195,9 +195,9 @@ fn awaited(name: &str) -> Result<PathBuf> {
         let mut named = devices.filter(|device| device.file_name().as_bytes().starts_with(name.as_bytes()));
         named.next().map(|device| device.path())
     };
-    let news = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK)
+    let update = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK)
         .context("cannot watch for devices")?;
-    inotify::add_watch(&news, c"/dev", inotify::WatchFlags::CREATE).context("cannot watch /dev")?;
+    inotify::add_watch(&update, c"/dev", inotify::WatchFlags::CREATE).context("cannot watch /dev")?;
     let end = Instant::now() + DEVICE_TIMEOUT;
     loop {
         if let Some(device) = find() {
@@ -206,11 +206,11 @@ fn awaited(name: &str) -> Result<PathBuf> {
         let left = end.saturating_duration_since(Instant::now());
         ensure!(!left.is_zero(), "there is no device {name}");
         let left = Timespec { tv_sec: left.as_secs() as i64, tv_nsec: left.subsec_nanos().into() };
-        match poll(&mut [PollFd::new(&news, PollFlags::IN)], Some(&left)) {
+        match poll(&mut [PollFd::new(&update, PollFlags::IN)], Some(&left)) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error).context("cannot wait for devices"),
         }
         let mut events = [0; 4096];
-        while rustix::io::read(&news, &mut events).is_ok_and(|length| length > 0) {}
+        while rustix::io::read(&update, &mut events).is_ok_and(|length| length > 0) {}
     }
 }

@@ -60,8 +60,8 @@ mod tests {
     #[test]
     fn an_answer_is_distinguished_from_events_and_errors() {
         assert!(said(&[r#"{"event":"STOP"}"#, r#"{"return":{}}"#]).is_ok());
-        let refused = said(&[r#"{"error":{"class":"GenericError","desc":"no such device"}}"#]).unwrap_err();
-        assert_eq!(refused.to_string(), "no such device");
+        let rejected = said(&[r#"{"error":{"class":"GenericError","desc":"no such device"}}"#]).unwrap_err();
+        assert_eq!(rejected.to_string(), "no such device");
         assert!(said(&[r#"{"event":"STOP"}"#]).is_err() && said(&["nonsense"]).is_err());
     }
 }

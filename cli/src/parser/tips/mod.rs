@@ -203,7 +203,7 @@ mod tests {
             "rswarm run -d --rm nginx",
             "rswarm run --privileged nginx",
         ];
-        let told: String = lines.iter().map(|line| format!("{line}\n    {}\n", tip(line))).collect();
+        let report: String = lines.iter().map(|line| format!("{line}\n    {}\n", tip(line))).collect();
         expect![[r#"
             rswarm service stop web
                 `rswarm service scale SERVICE=0` stops the tasks of a service, and `rswarm service rm SERVICE` removes it too
@@ -236,12 +236,12 @@ mod tests {
             rswarm run --privileged nginx
                 grant only what the container needs: `--cap-add NET_ADMIN`, `--device /dev/fuse`; a Compose file can set `privileged: true`
         "#]]
-        .assert_eq(&told);
+        .assert_eq(&report);
     }
 
     #[test]
     fn a_command_is_found_under_other_words() {
-        for (line, told) in [
+        for (line, report) in [
             ("rswarm service delete web", "did you mean `rm`"),
             ("rswarm service show web", "did you mean `inspect`"),
             ("rswarm secret edit key", "did you mean `update`"),
@@ -259,7 +259,7 @@ mod tests {
             ("rswarm node leave n1", "none"),
             ("rswarm service down web", "none"),
         ] {
-            assert!(tip(line).starts_with(told), "{line}: {}", tip(line));
+            assert!(tip(line).starts_with(report), "{line}: {}", tip(line));
         }
         let (lists, updates) = (tip("rswarm ls"), tip("rswarm edit web"));
         assert!(lists.contains("`service ls`") && lists.contains("`node ls`"), "{lists}");
@@ -268,7 +268,7 @@ mod tests {
 
     #[test]
     fn a_tip_about_an_option_fits_the_command() {
-        for (line, told) in [
+        for (line, report) in [
             ("rswarm -c x service ls", "select another daemon by its socket"),
             ("rswarm network inspect -v back", "`rswarm service inspect SERVICE`"),
             (
@@ -285,7 +285,7 @@ mod tests {
                 "a network has only one subnet",
             ),
         ] {
-            assert!(tip(line).starts_with(told), "{line}: {}", tip(line));
+            assert!(tip(line).starts_with(report), "{line}: {}", tip(line));
         }
     }
 

@@ -1,6 +1,6 @@
 //! The progress of one service as a stream that survives leader changes and restarts of the daemon.
 
-use crate::{Client, Exit, Failure, pb, refused};
+use crate::{Client, Exit, Failure, pb, rejected};
 use futures_util::stream::{self, LocalBoxStream, StreamExt as _};
 use pb::service_progress::State;
 use std::time::{Duration, Instant};
@@ -28,10 +28,11 @@ impl Retries {
             Code::Unavailable | Code::Unknown | Code::Internal | Code::Cancelled | Code::DeadlineExceeded
         );
         if !is_transient {
-            return Err(refused(status));
+            return Err(rejected(status));
         }
         if self.failing_since.get_or_insert_with(Instant::now).elapsed() > CONTACT_TIMEOUT {
-            let what = format!("the request was accepted, but its outcome is not known: {}", refused(status));
+            let what =
+                format!("the request was accepted, but its outcome is not known: {}", rejected(status));
             return Err(Failure::new(Exit::TimedOut, what).help("see `rswarm status`"));
         }
         tokio::time::sleep(RETRY_DELAY).await;

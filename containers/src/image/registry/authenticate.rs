@@ -70,9 +70,8 @@ impl Remote {
         if !response.status().is_success() {
             return Err(self.error_message(response, false).await);
         }
-        let answer = self.http.read(response.into_body(), SMALL_BODY_MAX).await?;
-        auth::token(&answer)
-            .ok_or_else(|| RequestError::Protocol("the token server returned no token".into()))
+        let reply = self.http.read(response.into_body(), SMALL_BODY_MAX).await?;
+        auth::token(&reply).ok_or_else(|| RequestError::Protocol("the token server returned no token".into()))
     }
 
     /// The scope to request. Some registries suggest a placeholder, or fewer permissions than the request needs, so

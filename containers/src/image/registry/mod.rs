@@ -107,7 +107,7 @@ impl Remote {
         let url = self.url("manifests", tag);
         let response = match self.call(&Method::HEAD, url, &accepting(), None).await {
             Err(error) if error.is_unsupported_method() => return Ok(Digest::of(&self.manifest(tag).await?)),
-            answer => answer?,
+            reply => reply?,
         };
         match response.headers().get(DIGEST_HEADER).and_then(|value| value.to_str().ok()) {
             Some(digest) => digest

@@ -11,17 +11,17 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-use crate::image::{Registries, Result, refused};
+use crate::image::{Registries, Result, rejected};
 
 /// The TLS configuration for one registry; `None` if no CA is trusted.
 pub fn settings(host: &str, registries: &Registries) -> Result<Option<Arc<ClientConfig>>> {
     let mut roots = native_roots().clone();
     if let Some(path) = registries.roots.get(host) {
         let what = || format!("the certificate {} of registry {host}", path.display());
-        let Ok(pem) = std::fs::read(path) else { return refused(what(), "cannot read the file") };
+        let Ok(pem) = std::fs::read(path) else { return rejected(what(), "cannot read the file") };
         let own: Vec<_> = CertificateDer::pem_slice_iter(&pem).filter_map(Result::ok).collect();
         if own.is_empty() || own.into_iter().any(|own| roots.add(own).is_err()) {
-            return refused(what(), "not a PEM certificate");
+            return rejected(what(), "not a PEM certificate");
         }
     }
     let (roots, provider) = (Arc::new(roots), Arc::new(rustls::crypto::ring::default_provider()));

@@ -54,7 +54,7 @@ pub fn owners(number: &str) {
 pub fn grasp() {
     let none = None::<&str>;
     let flags = nix::mount::MsFlags::empty();
-    let named = |result: nix::Result<()>| words(result.map_err(std::io::Error::from));
+    let named = |result: nix::Result<()>| message(result.map_err(std::io::Error::from));
     println!("mount {}", named(nix::mount::mount(Some("none"), "/data", Some("tmpfs"), flags, none)));
     println!("hostname {}", named(nix::unistd::sethostname("other")));
     // SAFETY: an all-zero request is valid, and outlives the calls.
@@ -69,7 +69,7 @@ pub fn grasp() {
             _ => Err(std::io::Error::last_os_error()),
         }
     };
-    println!("network {}", words(up));
+    println!("network {}", message(up));
     use nix::sys::stat::{Mode, SFlag, makedev, mknod};
     println!("node {}", named(mknod("/data/mem", SFlag::S_IFCHR, Mode::empty(), makedev(1, 1))));
 }
@@ -91,8 +91,8 @@ pub fn options() {
 }
 
 pub fn open(path: &str) {
-    println!("{path} read {}", words(File::open(path)));
-    println!("{path} write {}", words(File::options().write(true).open(path)));
+    println!("{path} read {}", message(File::open(path)));
+    println!("{path} write {}", message(File::options().write(true).open(path)));
 }
 
 fn status() -> Vec<String> {
@@ -211,13 +211,13 @@ pub fn compare() {
 fn report(name: &str, [number, first, second, third]: [libc::c_long; 4]) {
     // SAFETY: the arguments are null or invalid, so an allowed call fails.
     let result = unsafe { libc::syscall(number, first, second, third, 0, 0) };
-    let words = match std::io::Error::last_os_error().raw_os_error() {
+    let message = match std::io::Error::last_os_error().raw_os_error() {
         _ if result >= 0 => "allowed".to_owned(),
         Some(libc::EPERM) => "EPERM".to_owned(),
         Some(libc::ENOSYS) => "ENOSYS".to_owned(),
         other => format!("error {other:?}"),
     };
-    println!("{name} {words}");
+    println!("{name} {message}");
 }
 
 pub fn who() {
@@ -231,7 +231,7 @@ pub fn who() {
     }
 }
 
-fn words<T>(result: std::io::Result<T>) -> String {
+fn message<T>(result: std::io::Result<T>) -> String {
     match result.map_err(|error| error.raw_os_error()) {
         Ok(_) => "ok".to_owned(),
         Err(Some(libc::EPERM)) => "EPERM".to_owned(),
@@ -246,14 +246,14 @@ pub fn device() {
     for (major, minor) in [(1, 3), (1, 11)] {
         let path = format!("/data/{major}-{minor}");
         mknod(path.as_str(), SFlag::S_IFCHR, Mode::from_bits_truncate(0o666), makedev(major, minor)).unwrap();
-        println!("open {major}:{minor}: {}", words(File::open(path)));
+        println!("open {major}:{minor}: {}", message(File::open(path)));
     }
 }
 
 pub fn limit(path: &Path) {
     print!("{}", fs::read_to_string(path).unwrap());
-    println!("raise: {}", words(File::options().write(true).open(path)));
-    println!("escape: {}", words(fs::create_dir(path.with_file_name("child"))));
+    println!("raise: {}", message(File::options().write(true).open(path)));
+    println!("escape: {}", message(fs::create_dir(path.with_file_name("child"))));
 }
 
 /// Writes the given amount to a file, or as much as is allowed. Returns the number of bytes.
@@ -273,10 +273,10 @@ pub fn mounts() {
         println!("{path}: {}", fs::read_to_string(path).unwrap());
     }
     for path in ["/mnt/ro/new", "/mnt/deep/rw/new", "/scratch/new"] {
-        println!("write {path}: {}", words(fs::write(path, "from inside")));
+        println!("write {path}: {}", message(fs::write(path, "from inside")));
     }
-    println!("fill /scratch/big: {}", words(fs::write("/scratch/big", vec![1; 2 << 20])));
-    println!("write /new: {}", words(fs::write("/new", "from inside")));
+    println!("fill /scratch/big: {}", message(fs::write("/scratch/big", vec![1; 2 << 20])));
+    println!("write /new: {}", message(fs::write("/new", "from inside")));
     for path in ["/scratch", "/programs"] {
         let flags = nix::sys::statvfs::statvfs(path).unwrap().flags();
         println!("noexec {path}: {}", flags.contains(nix::sys::statvfs::FsFlags::ST_NOEXEC));

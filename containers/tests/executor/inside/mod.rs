@@ -162,8 +162,8 @@ fn serve() {
         let mut stream = stream.unwrap();
         let mut line = String::new();
         std::io::BufReader::new(&stream).read_line(&mut line).unwrap();
-        let asked = line.trim_end().trim_end_matches(" HTTP/1.1");
-        let answer = match asked.rsplit('/').next().unwrap() {
+        let requested = line.trim_end().trim_end_matches(" HTTP/1.1");
+        let response = match requested.rsplit('/').next().unwrap() {
             "broken" => "HTTP/1.1 500 Oh\r\ncontent-length: 0\r\n\r\n".to_owned(),
             "moved" => "HTTP/1.1 302 There\r\ncontent-length: 0\r\n\r\n".to_owned(),
             "nonsense" => "what?\r\n\r\n".to_owned(),
@@ -171,10 +171,10 @@ fn serve() {
                 hanging.push(stream);
                 continue;
             }
-            _ => format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{asked}"),
+            _ => format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{requested}"),
         };
         // A probe of the port has closed the connection already.
-        let _ = stream.write_all(answer.as_bytes());
+        let _ = stream.write_all(response.as_bytes());
     }
 }
 

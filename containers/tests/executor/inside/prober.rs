@@ -55,10 +55,10 @@ fn at_zero(call: libc::c_long) -> i64 {
 }
 
 fn credentials() {
-    let told =
+    let output =
         ["Uid", "Gid", "Groups", "Cap", "NoNewPrivs", "Seccomp:", "Sig", "ShdPnd", "Umask", "CoreDumping"];
     let status = read("/proc/self/status");
-    for line in status.lines().filter(|line| told.iter().any(|name| line.starts_with(name))) {
+    for line in status.lines().filter(|line| output.iter().any(|name| line.starts_with(name))) {
         // Only one of its two numbers is a limit; the number of pending signals is random.
         if !line.starts_with("SigQ") {
             println!("status {}", line.split_whitespace().collect::<Vec<_>>().join(" "));

@@ -17,7 +17,7 @@ fn described(kind: ContentKind, name: &str, payload: PayloadId) -> ContentSpec {
 fn create(testbed: &mut Testbed, kind: ContentKind, name: &str, bytes: &str) -> ContentId {
     let payload = testbed.payload(bytes.as_bytes());
     match testbed.ask(&Request::CreateContent(described(kind, name, payload))) {
-        Ok(Answer::Content(id)) => id,
+        Ok(RequestResult::Content(id)) => id,
         other => panic!("{other:?}"),
     }
 }
@@ -37,7 +37,7 @@ fn file(name: &str, on_change: OnChange) -> ContentFile {
 
 /// A service whose containers have these configs.
 fn with_configs(name: &str, replicas: u32, configs: &[ContentFile]) -> ServiceSpec {
-    with_task(spec(name, replicas), |task| task.containers[0].profile.configs = configs.to_vec())
+    with_task(spec(name, replicas), |task| task.containers[0].options.configs = configs.to_vec())
 }
 
 fn with_config(name: &str, replicas: u32, config: &str) -> ServiceSpec {
@@ -47,7 +47,7 @@ fn with_config(name: &str, replicas: u32, config: &str) -> ServiceSpec {
 /// The version of a service's first config.
 fn version(testbed: &Testbed, service: &str) -> u64 {
     let service = testbed.state.service_named(service).expect("it exists");
-    service.spec.task.containers[0].profile.configs[0].version
+    service.spec.task.containers[0].options.configs[0].version
 }
 
 fn versions(testbed: &Testbed, name: &str) -> Vec<u64> {
@@ -60,7 +60,7 @@ fn names_are_those_that_docker_allows() {
     let mut testbed = testbed();
     let payload = testbed.payload(b"hunter2");
     let mut message =
-        |kind, name: &str| testbed.words(&Request::CreateContent(described(kind, name, payload)));
+        |kind, name: &str| testbed.message(&Request::CreateContent(described(kind, name, payload)));
     for name in ["a", "db.password", "A_b-c.9", &"x".repeat(64)] {
         assert_eq!(message(SECRET, name), "done", "{name}");
     }
@@ -79,19 +79,19 @@ fn sizes_have_the_limits_of_docker() {
     let mut testbed = testbed();
     for (kind, max) in [(SECRET, 500 * 1024 - 1), (CONFIG, 1000 * 1024 - 1)] {
         let payload = testbed.payload(&vec![1; max]);
-        assert_eq!(testbed.words(&Request::CreateContent(described(kind, "most", payload))), "done");
+        assert_eq!(testbed.message(&Request::CreateContent(described(kind, "most", payload))), "done");
     }
     let payload = testbed.payload(&[1; 500 * 1024]);
     assert_eq!(
-        testbed.words(&Request::CreateContent(described(SECRET, "more", payload))),
+        testbed.message(&Request::CreateContent(described(SECRET, "more", payload))),
         "Invalid: secret more: the data is too large: 512000 bytes (maximum 511999)"
     );
     assert_eq!(
-        testbed.words(&Request::AddPayload(Opaque(vec![1; 1000 * 1024].into()))),
+        testbed.message(&Request::AddPayload(Opaque(vec![1; 1000 * 1024].into()))),
         "Invalid: the data is too large: 1024000 bytes (maximum 1023999)"
     );
     let payload = testbed.payload(b"");
-    let message = testbed.words(&Request::CreateContent(described(CONFIG, "none", payload)));
+    let message = testbed.message(&Request::CreateContent(described(CONFIG, "none", payload)));
     assert_eq!(message, "Invalid: config none: the data is empty");
 }
 
@@ -103,7 +103,7 @@ fn the_same_bytes_are_kept_once() {
         admit(&testbed.state, &Request::AddPayload(Opaque(b"one".as_slice().into())), testbed.now)
             .expect("some bytes");
     let content = testbed.state.content_named(CONFIG, "app").expect("it exists");
-    assert_eq!((changes, response), (Vec::new(), Answer::Payload(content.current().1.payload)));
+    assert_eq!((changes, response), (Vec::new(), RequestResult::Payload(content.current().1.payload)));
     let same = new_bytes(CONFIG, "app", content.current().1.payload);
     assert_eq!(admit(&testbed.state, &same, testbed.now).expect("it exists").0, []);
 }
@@ -111,7 +111,7 @@ fn the_same_bytes_are_kept_once() {
 #[test]
 fn an_old_manager_stores_no_contents() {
     let mut testbed = Testbed::new();
-    let message = testbed.words(&Request::AddPayload(Opaque(b"one".as_slice().into())));
+    let message = testbed.message(&Request::AddPayload(Opaque(b"one".as_slice().into())));
     assert!(message.contains("upgrade all managers first"), "{message}");
     assert_eq!(level::of_task(&with_config("web", 1, "app").task), level::CONTENTS);
 }
@@ -135,7 +135,7 @@ fn new_bytes_reach_all_services_that_use_them_in_one_entry() {
     assert_eq!(testbed.state.index(), index + 1);
     let now = ["web", "api", "db", "job"].map(|service| version(&testbed, service));
     assert_eq!(now, [2, 2, 1, 1], "a job would run once more");
-    let is_standalone = with_task(spec("shell", 1), |task| task.containers[0].profile.standalone = true);
+    let is_standalone = with_task(spec("shell", 1), |task| task.containers[0].options.standalone = true);
     assert!(keeps_versions(&is_standalone));
 }
 
@@ -167,11 +167,11 @@ fn a_content_in_use_is_not_removed_and_a_removed_one_can_be_returned_to() {
     testbed.service(with_config("web", 1, "app"));
     let remove = Request::RemoveContent { kind: CONFIG, content: "app".into() };
     assert_eq!(
-        testbed.words(&remove),
+        testbed.message(&remove),
         "FailedPrecondition: config app is in use by service web; remove it from that service first"
     );
     testbed.update(spec("web", 1));
-    assert_eq!(testbed.words(&remove), "done");
+    assert_eq!(testbed.message(&remove), "done");
     testbed.pass(UNREFERENCED_PAYLOAD_TTL * 2);
     testbed.tick();
     testbed.ask(&Request::RollbackService { service: "web".into(), to: None }).expect("its bytes are kept");
@@ -179,7 +179,7 @@ fn a_content_in_use_is_not_removed_and_a_removed_one_can_be_returned_to() {
     testbed.update(with_task(current, |task| task.force = 1));
     assert_eq!(version(&testbed, "web"), 1);
     let message =
-        testbed.words(&Request::CreateService { spec: with_config("new", 1, "app"), networks: vec![] });
+        testbed.message(&Request::CreateService { spec: with_config("new", 1, "app"), networks: vec![] });
     assert_eq!(message, "NotFound: no such config: app");
 }
 
@@ -218,7 +218,7 @@ fn a_content_that_returns_to_earlier_bytes_has_them_once() {
     }
     assert_eq!(versions(&testbed, "app"), [4, 5]);
     assert_eq!(testbed.state.payloads().count(), 2);
-    assert_eq!(testbed.words(&Request::RollbackService { service: "web".into(), to: Some(1) }), "done");
+    assert_eq!(testbed.message(&Request::RollbackService { service: "web".into(), to: Some(1) }), "done");
 }
 
 #[test]
@@ -236,7 +236,7 @@ fn bytes_without_a_name_are_dropped_after_ten_minutes() {
     testbed.tick();
     let left: Vec<PayloadId> = testbed.state.payloads().map(|payload| payload.id).collect();
     assert_eq!(left, [second]);
-    let message = testbed.words(&Request::CreateContent(described(CONFIG, "app", first)));
+    let message = testbed.message(&Request::CreateContent(described(CONFIG, "app", first)));
     assert!(message.starts_with("Conflict: the uploaded data of config app has expired"), "{message}");
 }
 
@@ -261,7 +261,7 @@ fn contents_are_found_by_id_by_its_beginning_and_by_name() {
         assert_eq!(find_content(&testbed.state, CONFIG, known).expect(known).id, id);
         testbed.service(with_config(&format!("s{number}"), 1, known));
         let service = testbed.state.service_named(&format!("s{number}")).expect("it exists");
-        let file = &service.spec.task.containers[0].profile.configs[0];
+        let file = &service.spec.task.containers[0].options.configs[0];
         assert_eq!((file.content, &file.name[..], file.version), (id, "app.conf", 1));
     }
     let message = find_content(&testbed.state, SECRET, "app.conf").expect_err("it is a config").to_string();
@@ -278,7 +278,7 @@ fn the_services_of_a_set_use_its_contents_by_name() {
         networks: Vec::new(),
     };
     let web = with_task(with_config("web", 1, "app"), |task| {
-        task.containers[0].profile.secrets = vec![file("key", OnChange::Restart)];
+        task.containers[0].options.secrets = vec![file("key", OnChange::Restart)];
     });
     let set = |app, services| {
         Request::ApplySet(DeclaredSet {
@@ -309,7 +309,7 @@ fn a_dry_run_shows_versions_and_the_services_that_are_updated() {
     let mut testbed = testbed();
     create(&mut testbed, SECRET, "db_password", "hunter2");
     let web = with_task(spec("web", 1), |task| {
-        task.containers[0].profile.secrets = vec![file("db_password", OnChange::Restart)];
+        task.containers[0].options.secrets = vec![file("db_password", OnChange::Restart)];
     });
     let create = Request::CreateService { spec: web.clone(), networks: vec![] };
     let (new, _) = simulate(&testbed.state, &create, testbed.now).expect("it is admitted");
@@ -318,9 +318,9 @@ fn a_dry_run_shows_versions_and_the_services_that_are_updated() {
     let payload = testbed.payload(b"correct horse");
     let update = new_bytes(SECRET, "db_password", payload);
     let (changed, _) = simulate(&testbed.state, &update, testbed.now).expect("it is admitted");
-    let told: Vec<String> = changed.differences.iter().map(ToString::to_string).collect();
+    let output: Vec<String> = changed.differences.iter().map(ToString::to_string).collect();
     assert_eq!(
-        told,
+        output,
         [
             "~ service web: task.containers[0].profile.secrets[0].version 1 → 2",
             "~ secret db_password: version 1 → 2",
@@ -356,7 +356,7 @@ fn a_task_is_replaced_only_if_its_file_asks_for_that() {
     testbed.tick();
     assert_eq!(wanted(&testbed, web), before);
     for task in testbed.tasks(web) {
-        assert_eq!(task.spec.containers[0].profile.configs[0].version, 2, "it has the new file");
+        assert_eq!(task.spec.containers[0].options.configs[0].version, 2, "it has the new file");
     }
     change(&mut testbed, "tls", "new");
     testbed.tick();
@@ -364,7 +364,7 @@ fn a_task_is_replaced_only_if_its_file_asks_for_that() {
 
     let old = &testbed.state.service_named("web").expect("it exists").spec.task;
     let mut both = TaskSpec::clone(old);
-    both.containers[0].profile.configs[0].version += 1;
+    both.containers[0].options.configs[0].version += 1;
     assert!(old.can_become(&both));
     both.containers[0].env.push(EnvVar { name: "A".into(), value: "1".into() });
     assert!(!old.can_become(&both), "something else differs");

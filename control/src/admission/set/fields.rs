@@ -61,7 +61,7 @@ const FIELDS: &[(&str, Take)] = &[
     ("tolerations", take!(task placement.tolerations)),
     ("affinities", take!(task placement.affinities)),
     ("preferences", take!(task placement.preferences)),
-    ("filling", take!(task placement.filling)),
+    ("filling", take!(task placement.strategy)),
     ("command", take!(container command)),
     ("args", take!(container args)),
     ("env", take!(container env)),
@@ -78,13 +78,13 @@ const FIELDS: &[(&str, Take)] = &[
     ("health", take!(container health)),
     ("on-unhealthy", take!(container keeps_unhealthy)),
     ("readiness", take!(container readiness)),
-    ("secrets", take!(container profile.secrets)),
-    ("configs", take!(container profile.configs)),
+    ("secrets", take!(container options.secrets)),
+    ("configs", take!(container options.configs)),
     ("profile", |from, into| {
         // Host networking belongs to `networks`, and secrets and configs are separate fields.
         let declared = into.clone();
         let takes: [Take; 3] =
-            [take!(container profile), take!(container profile.secrets), take!(container profile.configs)];
+            [take!(container options), take!(container options.secrets), take!(container options.configs)];
         takes[0](from, into);
         Arc::make_mut(&mut into.task).set_on_host(declared.task.is_on_host());
         takes[1](&declared, into);

@@ -21,7 +21,7 @@ pub use release::find_release;
 pub use result::{Done, Outcome, outcomes};
 pub use warnings::set_warnings;
 
-use super::{Admitted, Answer, DataPolicy, Rejection, validate};
+use super::{Admitted, DataPolicy, Rejection, RequestResult, validate};
 use crate::ids::ServiceId;
 use crate::model::{DeclaredService, DeclaredSet};
 use crate::spelling::shown;
@@ -77,7 +77,7 @@ pub(super) fn remove(state: &State, owner: &str, now: Timestamp) -> Admitted {
     if is_released {
         changes.push(Change::DropReleases { owner: owner.to_owned() });
     }
-    Ok((changes, Answer::Done))
+    Ok((changes, RequestResult::Done))
 }
 
 /// The changes that a set needs, including its release record. A set that changes nothing leaves no record.
@@ -103,7 +103,7 @@ fn plan_release(
         let record = release::record(state, &after, set, rollback_to, now);
         changes.push(Change::AddRelease(Box::new(record)));
     }
-    Ok((changes, Answer::Done))
+    Ok((changes, RequestResult::Done))
 }
 
 /// The changes that a set needs, and the state after them. Objects in `owned` that the set does not name are removed.

@@ -177,7 +177,7 @@ fn pin_versions(state: &State, declared: &BTreeSet<(ContentKind, String)>, spec:
         return;
     }
     let containers = &mut Arc::make_mut(&mut spec.task).containers;
-    for (kind, file) in containers.iter_mut().flat_map(|container| container.profile.files_mut()) {
+    for (kind, file) in containers.iter_mut().flat_map(|container| container.options.files_mut()) {
         let content = state.content(file.content).or_else(|| state.content_named(kind, &file.name));
         let Some(content) = content else { continue };
         if declared.contains(&(kind, content.name.clone())) {

@@ -5,7 +5,7 @@ use crate::model::{DeclaredSet, Meta, Service};
 use crate::state::State;
 use std::collections::BTreeSet;
 
-words! {
+message! {
     /// What happened to an object.
     Done {
         /// The object is new.

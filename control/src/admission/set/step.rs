@@ -1,6 +1,6 @@
 //! Admits a single object of an apply set.
 
-use super::super::{Answer, Rejection, content, find_network, network, service, uploads, validate};
+use super::super::{Rejection, RequestResult, content, find_network, network, service, uploads, validate};
 use super::fields::merged;
 use super::owned::owner;
 use super::{Owned, compose};
@@ -102,15 +102,15 @@ impl Step<'_> {
             }
             Self::Network(spec) => {
                 let object = format!("network {}", spec.name);
-                declare_network(state, set, spec, now).map_err(|refused| refused.about(&object))
+                declare_network(state, set, spec, now).map_err(|rejected| rejected.about(&object))
             }
             Self::Content(spec) => {
                 let object = format!("{} {}", spec.kind, spec.name);
-                declare_content(state, context, spec, now).map_err(|refused| refused.about(&object))
+                declare_content(state, context, spec, now).map_err(|rejected| rejected.about(&object))
             }
             Self::Service(declared) => {
                 let object = format!("service {}", declared.spec.name);
-                declare_service(state, context, declared, now).map_err(|refused| refused.about(&object))
+                declare_service(state, context, declared, now).map_err(|rejected| rejected.about(&object))
             }
             Self::RemoveContent(id) => {
                 let Some(content) = state.content(id) else { return Ok(Vec::new()) };
@@ -130,7 +130,7 @@ fn declare_network(
     let declaration = of(set, &BTreeSet::new());
     let Some(network) = state.network_named(&spec.name) else {
         let (mut changes, response) = network::create(state, spec, now)?;
-        if let Answer::Network(id) = response {
+        if let RequestResult::Network(id) = response {
             changes.push(Change::Declare { object: Object::Network(id), declaration });
         }
         return Ok(changes);
@@ -191,7 +191,7 @@ fn declare_content(
     let declaration = of(set, &BTreeSet::new());
     let Some(content) = state.content_named(spec.kind, &spec.name) else {
         let (mut changes, response) = content::create(state, spec, now)?;
-        if let Answer::Content(id) = response {
+        if let RequestResult::Content(id) = response {
             changes.push(Change::Declare { object: Object::Content(id), declaration });
         }
         return Ok(changes);
@@ -229,7 +229,9 @@ fn declare_service(
     let Some(service) = former else {
         join(state, networks, &mut spec, &mut joined)?;
         let (mut changes, response) = service::create(state, &spec, &joined, now)?;
-        if let (Answer::Service(id), Some(Change::CreateService(new))) = (response, changes.first_mut()) {
+        if let (RequestResult::Service(id), Some(Change::CreateService(new))) =
+            (response, changes.first_mut())
+        {
             avoid_static_addresses(state, context, new.meta.number, &mut new.endpoint)?;
             changes.push(Change::Declare { object: Object::Service(id), declaration });
         }

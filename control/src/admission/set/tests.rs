@@ -37,9 +37,9 @@ fn env(mut task_of: ServiceSpec, value: &str) -> ServiceSpec {
 /// Applies a set, and returns the outcome for each object.
 fn apply(testbed: &mut Testbed, set: &DeclaredSet) -> Result<Vec<String>, String> {
     let before = testbed.state.clone();
-    testbed.ask(&Request::ApplySet(set.clone())).map_err(|refused| refused.to_string())?;
-    let told = outcomes(&before, &testbed.state, set);
-    Ok(told.iter().map(|Outcome { kind, name, done, .. }| format!("{kind} {name} {done}")).collect())
+    testbed.ask(&Request::ApplySet(set.clone())).map_err(|rejected| rejected.to_string())?;
+    let output = outcomes(&before, &testbed.state, set);
+    Ok(output.iter().map(|Outcome { kind, name, done, .. }| format!("{kind} {name} {done}")).collect())
 }
 
 #[test]
@@ -50,16 +50,16 @@ fn a_set_is_one_entry_whose_objects_refer_to_each_other() {
         vec![on("shop_back", service(spec("shop_db", 1), &[])), service(spec("shop_web", 2), &[])],
     );
     let index = testbed.state.index();
-    let told = apply(&mut testbed, &set).expect("it is admitted");
-    assert_eq!(told, ["network shop_back created", "service shop_db created", "service shop_web created"]);
+    let output = apply(&mut testbed, &set).expect("it is admitted");
+    assert_eq!(output, ["network shop_back created", "service shop_db created", "service shop_web created"]);
     assert_eq!(testbed.state.index(), index + 1);
     let (network, db) = (testbed.state.network_named("shop_back"), testbed.state.service_named("shop_db"));
     let (network, db) = (network.expect("it exists").id, db.expect("it exists"));
     assert_eq!(db.spec.task.networks, [network]);
     assert!(db.spec.endpoint.aliases[&network].contains("db"));
     let again = DeclaredSet { origin: "3f2a91c".into(), ..set };
-    let told = apply(&mut testbed, &again).expect("it is admitted");
-    assert!(told.iter().all(|line| line.ends_with(" unchanged")), "{told:?}");
+    let output = apply(&mut testbed, &again).expect("it is admitted");
+    assert!(output.iter().all(|line| line.ends_with(" unchanged")), "{output:?}");
 }
 
 #[test]
@@ -68,9 +68,9 @@ fn a_refused_object_refuses_the_set_and_is_named() {
     testbed.service(ServiceSpec { endpoint: endpoint(80), ..spec("proxy", 1) });
     let web = ServiceSpec { endpoint: endpoint(80), ..spec("web", 1) };
     let before = testbed.state.clone();
-    let told =
+    let output =
         apply(&mut testbed, &shop(&["back"], vec![service(web, &["ports"])])).expect_err("the port is taken");
-    assert!(told.starts_with("service web: ") && told.contains("80"), "{told}");
+    assert!(output.starts_with("service web: ") && output.contains("80"), "{output}");
     assert_eq!(testbed.state, before);
     let twice = shop(&[], vec![service(spec("web", 1), &[]), service(spec("web", 2), &[])]);
     assert_eq!(apply(&mut testbed, &twice), Err("service web is declared twice".into()));
@@ -126,8 +126,8 @@ fn objects_that_a_set_no_longer_names_are_removed_and_a_network_after_its_last_t
     testbed.settle();
     let kept = DeclaredSet { prune: false, ..shop(&[], Vec::new()) };
     assert_eq!(apply(&mut testbed, &kept), Ok(Vec::new()));
-    let told = apply(&mut testbed, &shop(&[], Vec::new())).expect("it is admitted");
-    assert_eq!(told, ["service db removed", "network back leaving"]);
+    let output = apply(&mut testbed, &shop(&[], Vec::new())).expect("it is admitted");
+    assert_eq!(output, ["service db removed", "network back leaving"]);
     testbed.tick();
     let task = testbed.state.tasks().find(|task| task.service_name == "db").expect("it still runs").id;
     assert!(testbed.state.network_named("back").is_some());
@@ -148,8 +148,8 @@ fn a_set_takes_free_objects_over_and_none_of_another_owner() {
         Mode::Replicated { replicas: 3 }
     );
     let other = DeclaredSet { owner: "blog".into(), ..set };
-    let told = apply(&mut testbed, &other).expect_err("it belongs to shop");
-    assert!(told.contains("service web: it belongs to shop"), "{told}");
+    let output = apply(&mut testbed, &other).expect_err("it belongs to shop");
+    assert!(output.contains("service web: it belongs to shop"), "{output}");
 }
 
 #[test]
@@ -158,8 +158,8 @@ fn a_network_keeps_what_cannot_be_changed() {
     let mut set = shop(&["back"], Vec::new());
     apply(&mut testbed, &set).expect("it is admitted");
     set.networks[0].internal = true;
-    let told = apply(&mut testbed, &set).expect_err("containers would lose their connections");
-    assert!(told.starts_with("network back: cannot change its setting `internal` from false"), "{told}");
+    let output = apply(&mut testbed, &set).expect_err("containers would lose their connections");
+    assert!(output.starts_with("network back: cannot change its setting `internal` from false"), "{output}");
 }
 
 #[test]
@@ -192,8 +192,8 @@ fn a_service_that_was_removed_by_hand_is_created_again() {
     let set = shop(&[], vec![service(spec("db", 1), &[]), service(spec("web", 1), &[])]);
     apply(&mut testbed, &set).expect("it is admitted");
     testbed.ask(&Request::RemoveService { service: "web".into() }).expect("it exists");
-    let told = apply(&mut testbed, &set).expect("it is admitted");
-    assert_eq!(told, ["service db unchanged", "service web created"]);
+    let output = apply(&mut testbed, &set).expect("it is admitted");
+    assert_eq!(output, ["service db unchanged", "service web created"]);
 }
 
 #[test]
@@ -204,8 +204,9 @@ fn a_dry_run_shows_the_whole_set_and_changes_nothing() {
     let (outcome, _) =
         simulate(&testbed.state, &Request::ApplySet(set.clone()), testbed.now).expect("it is admitted");
     assert!(outcome.settled && outcome.places.len() == 2, "{outcome:?}");
-    let told: BTreeSet<&str> = outcome.differences.iter().map(|difference| difference.of.as_str()).collect();
-    assert_eq!(told, ["network back", "service db"].into());
+    let output: BTreeSet<&str> =
+        outcome.differences.iter().map(|difference| difference.of.as_str()).collect();
+    assert_eq!(output, ["network back", "service db"].into());
     assert_eq!(testbed.state, before);
     apply(&mut testbed, &set).expect("it is admitted");
 }
@@ -213,6 +214,6 @@ fn a_dry_run_shows_the_whole_set_and_changes_nothing() {
 #[test]
 fn a_cluster_with_old_managers_has_no_sets() {
     let mut testbed = Testbed::new();
-    let told = apply(&mut testbed, &shop(&["back"], Vec::new())).expect_err("the level is too low");
-    assert!(told.contains("upgrade all managers"), "{told}");
+    let output = apply(&mut testbed, &shop(&["back"], Vec::new())).expect_err("the level is too low");
+    assert!(output.contains("upgrade all managers"), "{output}");
 }

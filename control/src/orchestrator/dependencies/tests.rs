@@ -130,10 +130,10 @@ fn a_service_that_waits_in_vain_counts_as_failed_and_starts_as_soon_as_it_can() 
     let web = testbed.service(after("db", Condition::Healthy, spec("web", 1)));
     count(&mut testbed, web);
     let began = testbed.now;
-    let told = |testbed: &Testbed| {
+    let output = |testbed: &Testbed| {
         let found = problems::problems(&testbed.state, testbed.now);
         let of_web = found.into_iter().filter(|problem| problem.subject.name() == "web");
-        let of_web = of_web.map(|problem| problem.words).collect::<Vec<_>>().join("; ");
+        let of_web = of_web.map(|problem| problem.message).collect::<Vec<_>>().join("; ");
         let (stage, reason) = status(testbed, web);
         ((stage == Stage::TimedOut).then_some(reason), of_web)
     };
@@ -144,15 +144,15 @@ fn a_service_that_waits_in_vain_counts_as_failed_and_starts_as_soon_as_it_can() 
     assert_eq!((wait.who.as_str(), wait.what.as_str()), ("web", "db to be healthy"));
     assert_eq!((wait.since, wait.next), (Some(began), Some(until)));
     pass(&mut testbed, 599);
-    assert_eq!(told(&testbed), (None, String::new()));
+    assert_eq!(output(&testbed), (None, String::new()));
 
     pass(&mut testbed, 1);
     let late = "dependency failed to start: after 10 min the service still waits for db to be healthy";
-    assert_eq!(told(&testbed), (Some(late.into()), format!("0 of 1 task running; {late}")));
+    assert_eq!(output(&testbed), (Some(late.into()), format!("0 of 1 task running; {late}")));
     testbed.report(testbed.tasks(db)[0].id, Observed::Running);
     testbed.tick();
     assert_eq!(testbed.tasks(web).len(), 1);
-    assert_eq!(told(&testbed), (None, String::new()), "its own time begins now");
+    assert_eq!(output(&testbed), (None, String::new()), "its own time begins now");
 }
 
 #[test]
@@ -162,18 +162,18 @@ fn a_failure_for_good_is_reported_at_once() {
     let web = testbed.service(after("migrate", Condition::Completed, spec("web", 1)));
     let proxy = testbed.service(after("web", Condition::Started, spec("proxy", 1)));
     count(&mut testbed, web);
-    let told = |testbed: &Testbed| status(testbed, web);
-    assert_eq!(told(&testbed), (Stage::Converging, "waits for migrate to complete".into()));
+    let output = |testbed: &Testbed| status(testbed, web);
+    assert_eq!(output(&testbed), (Stage::Converging, "waits for migrate to complete".into()));
     let mut report = testbed.report_of(testbed.tasks(migration)[0].id, Observed::Failed);
     report.exit_code = Some(3);
     testbed.commit(vec![Change::Report(report)]).expect("reports are never stale");
     assert_eq!(count(&mut testbed, web), 0);
     let failed = "dependency failed to start: migrate.1 has failed: exited with code 3";
-    assert_eq!(told(&testbed), (Stage::Failed, failed.into()));
+    assert_eq!(output(&testbed), (Stage::Failed, failed.into()));
     assert_eq!(status(&testbed, proxy).1, failed, "it waits for the same");
     testbed.ask(&Request::RemoveService { service: "migrate".into() }).expect("others may name it");
     let removed = "waits for migrate, which was removed";
-    assert_eq!(told(&testbed), (Stage::Converging, removed.into()));
+    assert_eq!(output(&testbed), (Stage::Converging, removed.into()));
 }
 
 #[test]

@@ -40,8 +40,8 @@ mod tests {
 
     /// Extracts every time, in seconds, from text such as the `Debug` output of a state.
     fn times(text: &str) -> impl Iterator<Item = f64> {
-        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '.');
-        words.filter(|word| word.contains('.')).filter_map(|word| word.strip_suffix('s')?.parse().ok())
+        let message = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '.');
+        message.filter(|word| word.contains('.')).filter_map(|word| word.strip_suffix('s')?.parse().ok())
     }
 
     #[test]

@@ -117,8 +117,8 @@ impl Transaction {
                 self.set_node_status(*node, *was, *status, message)
             }
             Change::RemoveNode { node, version } => self.remove_node(*node, *version),
-            Change::StartAnew { incarnation, node, addr } => {
-                self.force_new_cluster(*incarnation, *node, addr)
+            Change::StartAnew { epoch: cluster_epoch, node, addr } => {
+                self.force_new_cluster(*cluster_epoch, *node, addr)
             }
             Change::Reseat { node, lost } => self.reassign_raft_id(*node, *lost),
             Change::CreateService(service) => self.create_service(service),
@@ -174,7 +174,7 @@ impl Transaction {
             Change::Assign { task, node, claims } => self.assign(*task, *node, claims),
             Change::Note { task, note } => self.note(*task, note),
             Change::SetDesired { task, desired } => self.set_desired(*task, *desired),
-            Change::Retune { task, spec_version } => self.update_in_place(*task, *spec_version),
+            Change::UpdateInPlace { task, spec_version } => self.update_in_place(*task, *spec_version),
             Change::Report(report) => self.report(report),
             Change::EndTask { task, observed, message } => self.end_task(*task, *observed, message),
             Change::RemoveTask { task } => self.remove_task(*task),

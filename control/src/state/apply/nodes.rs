@@ -136,20 +136,15 @@ impl Transaction {
         self.event(Object::Node(id), EventKind::Updated);
     }
 
-    pub(super) fn force_new_cluster(
-        &mut self,
-        incarnation: u64,
-        id: NodeId,
-        addr: &str,
-    ) -> Result<(), Stale> {
+    pub(super) fn force_new_cluster(&mut self, epoch: u64, id: NodeId, addr: &str) -> Result<(), Stale> {
         let Some(cluster) = self.state.cluster.clone() else { return stale("there is no cluster") };
-        if cluster.incarnation >= incarnation {
-            return stale(format!("the cluster is already at epoch {}", cluster.incarnation));
+        if cluster.epoch >= epoch {
+            return stale(format!("the cluster is already at epoch {}", cluster.epoch));
         }
         if self.require_node(id)?.raft.is_none() {
             return stale(format!("node {id} is not a Raft member"));
         }
-        self.update_cluster(cluster.meta.version, |cluster| cluster.incarnation = incarnation)?;
+        self.update_cluster(cluster.meta.version, |cluster| cluster.epoch = epoch)?;
         self.change_node(id, |node| node.addr = addr.into())?;
         self.forget_moves();
         let others: Vec<NodeId> = self

@@ -7,14 +7,14 @@ use crate::state::{NewTask, Report, State};
 
 /// Why a task was created.
 pub(super) fn of_creation(service: &Service, new: &NewTask) -> Box<str> {
-    let asked = match service.author.as_str() {
+    let requested = match service.author.as_str() {
         "" => format!("for revision {}", service.revision),
         author => format!("for revision {} by {author}", service.revision),
     };
     match (new.restarts, new.failures) {
-        (0, _) => asked.into(),
-        (restarts, 0 | 1) => format!("{asked}, restart {restarts}").into(),
-        (restarts, failures) => format!("{asked}, restart {restarts} after {failures} failures").into(),
+        (0, _) => requested.into(),
+        (restarts, 0 | 1) => format!("{requested}, restart {restarts}").into(),
+        (restarts, failures) => format!("{requested}, restart {restarts} after {failures} failures").into(),
     }
 }
 

@@ -176,7 +176,7 @@ impl Transaction {
 
     pub(super) fn report(&mut self, report: &Report) -> Result<(), Stale> {
         let Some(task) = self.state.task(report.task).cloned() else { return Ok(()) };
-        if !report.is_news(&task) {
+        if !report.is_change(&task) {
             return Ok(());
         }
         let at = self.at;

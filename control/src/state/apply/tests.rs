@@ -108,7 +108,7 @@ fn seats_in_the_consensus_group_are_never_given_twice() {
 fn two_demotions_at_once_leave_a_manager() {
     let mut testbed = Testbed::new();
     let node = testbed.node("m2", 1024);
-    let founder = crate::admission::first_ids(init().id_seed).1;
+    let bootstrap_node = crate::admission::first_ids(init().id_seed).1;
     let set = |testbed: &Testbed, node, role| {
         let version = testbed.state.node(node).expect("a member").meta.version;
         let (availability, labels) = (Availability::Active, Labels::new());
@@ -116,7 +116,7 @@ fn two_demotions_at_once_leave_a_manager() {
     };
     let promote = set(&testbed, node, Role::Manager);
     testbed.commit(vec![promote]).expect("in time");
-    let (one, other) = (set(&testbed, founder, Role::Worker), set(&testbed, node, Role::Worker));
+    let (one, other) = (set(&testbed, bootstrap_node, Role::Worker), set(&testbed, node, Role::Worker));
     testbed.commit(vec![one]).expect("one manager is left");
     testbed.commit(vec![other]).expect_err("none would be left");
 }
@@ -240,7 +240,7 @@ fn a_secret_is_not_printed() {
 fn a_surviving_manager_is_alone_and_returning_ones_get_new_seats() {
     let mut testbed = Testbed::new();
     let other = testbed.node("m2", 1024);
-    let founder = crate::admission::first_ids(init().id_seed).1;
+    let bootstrap_node = crate::admission::first_ids(init().id_seed).1;
     let node = |testbed: &Testbed, id| testbed.state.node(id).expect("a member").clone();
     let set = |testbed: &Testbed, role, availability| {
         let (version, labels) = (node(testbed, other).meta.version, Labels::new());
@@ -248,14 +248,18 @@ fn a_surviving_manager_is_alone_and_returning_ones_get_new_seats() {
     };
     let promote = set(&testbed, Role::Manager, Availability::Active);
     testbed.commit(vec![promote]).expect("in time");
-    let raft_id = node(&testbed, founder).raft;
+    let raft_id = node(&testbed, bootstrap_node).raft;
 
     let addr = "192.0.2.99:2377";
-    let anew = crate::membership::start_anew(&testbed.state, 1 << 32, founder, addr).expect("it is news");
+    let anew =
+        crate::membership::start_anew(&testbed.state, 1 << 32, bootstrap_node, addr).expect("it is news");
     testbed.commit(vec![anew.clone()]).expect("a later incarnation");
     testbed.commit(vec![anew]).expect_err("it is so already");
-    assert!(crate::membership::start_anew(&testbed.state, 1 << 32, founder, addr).is_none());
-    assert_eq!((node(&testbed, founder).raft, node(&testbed, founder).addr.as_str()), (raft_id, addr));
+    assert!(crate::membership::start_anew(&testbed.state, 1 << 32, bootstrap_node, addr).is_none());
+    assert_eq!(
+        (node(&testbed, bootstrap_node).raft, node(&testbed, bootstrap_node).addr.as_str()),
+        (raft_id, addr)
+    );
     assert_eq!((node(&testbed, other).raft, node(&testbed, other).role), (None, Role::Manager));
     assert_eq!(testbed.state.managers(), 1);
 

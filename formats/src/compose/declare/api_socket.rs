@@ -27,6 +27,6 @@ pub(super) fn role(from: &Cursor<'_>, into: &mut Draft) {
     let Some(role) = given.named(&ApiSocket::ALL.map(|role| (role.name(), role))) else { return };
     let label = into.labels.insert(API_LABEL.to_owned(), role.name().to_owned());
     if label.is_some_and(|label| label != role.name()) {
-        given.refuse(format!("conflicts with the role in the label `{API_LABEL}`; remove one of them"));
+        given.reject(format!("conflicts with the role in the label `{API_LABEL}`; remove one of them"));
     }
 }

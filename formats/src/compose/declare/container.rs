@@ -15,13 +15,13 @@ pub(super) const KEYS: &[Key<Draft>] = &[
         "ignored with a warning if `image` is set (build and push it first); otherwise an error",
     ),
     ("command", Applied(|from, into| into.container.args = command_args(from)), ""),
-    ("dns", Applied(|from, into| into.container.profile.dns.servers = from.each(address)), ""),
-    ("dns_opt", Applied(|from, into| into.container.profile.dns.options = from.texts()), ""),
-    ("dns_search", Applied(|from, into| into.container.profile.dns.search = from.texts()), ""),
-    ("domainname", Applied(|from, into| into.container.profile.domainname = text(from)), ""),
+    ("dns", Applied(|from, into| into.container.options.dns.servers = from.each(address)), ""),
+    ("dns_opt", Applied(|from, into| into.container.options.dns.options = from.texts()), ""),
+    ("dns_search", Applied(|from, into| into.container.options.dns.search = from.texts()), ""),
+    ("domainname", Applied(|from, into| into.container.options.domainname = text(from)), ""),
     ("entrypoint", Applied(entrypoint), ""),
     ("extra_hosts", Applied(extra_hosts), "`host-gateway` is the node of the task"),
-    ("group_add", Applied(|from, into| into.container.profile.groups = from.texts()), ""),
+    ("group_add", Applied(|from, into| into.container.options.groups = from.texts()), ""),
     ("healthcheck", Applied(|from, into| object(from, &[HEALTH], &mut into.container.health)), ""),
     ("hostname", Applied(|from, into| into.container.hostname = given(from)), ""),
     ("image", Applied(|from, into| into.container.image = text(from)), ""),
@@ -29,7 +29,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
     ("labels", Applied(|from, into| into.container.labels.extend(from.labels())), "of the containers"),
     ("logging", Applied(logging), "`local`, `json-file`, `journald` or `none`; others cause a warning"),
     ("read_only", Applied(|from, into| into.container.read_only = from.flag()), ""),
-    ("stdin_open", Applied(|from, into| into.container.profile.stdin = from.flag()), ""),
+    ("stdin_open", Applied(|from, into| into.container.options.stdin = from.flag()), ""),
     ("stop_grace_period", Applied(stop_grace), ""),
     ("stop_signal", Applied(|from, into| into.container.stop_signal = given(from)), ""),
     ("tty", Applied(|from, into| into.container.tty = from.flag()), ""),
@@ -50,7 +50,7 @@ fn build(from: &Cursor<'_>, into: &mut Draft) {
     if into.has_image {
         from.note("ignored: nodes pull `image` and do not build it; build and push it first");
     } else {
-        from.refuse(
+        from.reject(
             "building images is not supported; build the image, push it to a registry that all nodes can reach, and set `image`",
         );
     }
@@ -89,8 +89,8 @@ fn extra_hosts(from: &Cursor<'_>, into: &mut Draft) {
     }
     for (line, at) in lines {
         match short::host(&line) {
-            Ok(host) => into.container.profile.hosts.push(host),
-            Err(why) => at.refuse(why),
+            Ok(host) => into.container.options.hosts.push(host),
+            Err(why) => at.reject(why),
         }
     }
 }
@@ -106,7 +106,7 @@ pub(super) const LOGGING: &[Key<LogDriver>] = &[
 
 /// An unsupported driver or option is dropped with a warning, because the service runs fine without it.
 fn logging(from: &Cursor<'_>, into: &mut Draft) {
-    let log = &mut into.container.profile.log;
+    let log = &mut into.container.options.log;
     object(from, &[LOGGING], log);
     if let Some(driver) = log.name.take_if(|name| !LOG_DRIVERS.contains(&name.as_str())) {
         log.options.clear();
@@ -155,7 +155,7 @@ fn test(from: &Cursor<'_>, into: &mut HealthSpec) {
     }
     match parse_test(&from.texts()) {
         Ok(test) => into.test = test,
-        Err(why) => from.refuse(why),
+        Err(why) => from.reject(why),
     }
 }
 

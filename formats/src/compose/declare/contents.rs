@@ -50,7 +50,7 @@ fn variable(from: &Cursor<'_>, into: &mut Source) {
     let Some(name) = from.text() else { return };
     into.bytes = from.scope.variable(name).map(|value| value.as_bytes().to_vec());
     if into.bytes.is_none() {
-        from.refuse(format!("the variable `{}` is not set; set it where you deploy", shown(name)));
+        from.reject(format!("the variable `{}` is not set; set it where you deploy", shown(name)));
     }
 }
 
@@ -68,13 +68,13 @@ pub(super) fn draft(from: &Cursor<'_>, kind: ContentKind, name: &str) -> Option<
     let mut source = Source { labels: labels(from), ..Source::default() };
     object(from, &[CONTENT], &mut source);
     if source.sources != 1 {
-        from.refuse(format!(
+        from.reject(format!(
             "a {kind} needs exactly one of `file`, `environment`, `content` or `external: true`"
         ));
     }
     let Source { labels, template, bytes, .. } = source;
     let draft = ContentDraft { kind, name: name.to_owned(), labels, template, bytes: opaque(&bytes?) };
-    check(&draft).map_err(|why| from.refuse(why)).ok()?;
+    check(&draft).map_err(|why| from.reject(why)).ok()?;
     from.applied(format!("{kind} {name}"));
     Some(draft)
 }
@@ -117,7 +117,7 @@ fn mode(from: &Cursor<'_>, into: &mut ContentFile) {
 fn secrets(from: &Cursor<'_>, into: &mut Draft) {
     for item in from.items() {
         if let Some(file) = mounted(&item, ContentKind::Secret, into) {
-            into.container.profile.secrets.push(file);
+            into.container.options.secrets.push(file);
         }
     }
 }
@@ -125,7 +125,7 @@ fn secrets(from: &Cursor<'_>, into: &mut Draft) {
 fn configs(from: &Cursor<'_>, into: &mut Draft) {
     for item in from.items() {
         if let Some(file) = mounted(&item, ContentKind::Config, into) {
-            into.container.profile.configs.push(file);
+            into.container.options.configs.push(file);
         }
     }
 }
@@ -138,7 +138,7 @@ fn mounted(from: &Cursor<'_>, kind: ContentKind, into: &mut Draft) -> Option<Con
             file.on_change = on_change.parsed(short::on_change).unwrap_or_default();
         }
         let Some(source) = from.get("source") else {
-            from.refuse(format!("`source` is missing; set it to the name of the {kind}"));
+            from.reject(format!("`source` is missing; set it to the name of the {kind}"));
             return None;
         };
         source

@@ -124,25 +124,25 @@ pub(super) struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
-    fn remark(&self, outcome: Outcome, text: String) {
+    fn warning(&self, outcome: Outcome, text: String) {
         let (file, line, place) = (self.at.file.to_string(), self.at.line, self.place.clone());
         self.scope.diagnostics.borrow_mut().push(Diagnostic { file, line, place, outcome, text });
     }
 
     /// Records that the value declares an object.
     pub(super) fn applied(&self, text: impl Into<String>) {
-        self.remark(Outcome::Applied, text.into());
+        self.warning(Outcome::Applied, text.into());
     }
 
     /// Records a warning.
     pub(super) fn note(&self, text: impl Into<String>) {
-        self.remark(Outcome::Noted, text.into());
+        self.warning(Outcome::Noted, text.into());
     }
 
     /// Records an error.
-    pub(super) fn refuse(&self, text: impl Into<String>) {
+    pub(super) fn reject(&self, text: impl Into<String>) {
         self.scope.refusals.update(|count| count + 1);
-        self.remark(Outcome::Rejected, text.into());
+        self.warning(Outcome::Rejected, text.into());
     }
 
     pub(super) fn is_null(&self) -> bool {
@@ -173,7 +173,7 @@ impl<'a> Cursor<'a> {
     /// The entries of a mapping.
     pub(super) fn entries(&self) -> Vec<(&'a str, Self)> {
         if !self.is_map() && !self.is_null() {
-            self.refuse("expected a mapping (KEY: VALUE)");
+            self.reject("expected a mapping (KEY: VALUE)");
         }
         let entries = self.node.entries().iter();
         let entry = |(key, node): &'a (Key, Node)| {
@@ -186,7 +186,7 @@ impl<'a> Cursor<'a> {
     /// The items of a list.
     pub(super) fn items(&self) -> Vec<Self> {
         if !matches!(self.node.value, Value::List(_) | Value::Null) {
-            self.refuse("expected a list, with `- ` before each item");
+            self.reject("expected a list, with `- ` before each item");
         }
         let items = self.node.items().iter().enumerate();
         let item = |(index, node): (usize, &'a Node)| Self {
@@ -207,7 +207,7 @@ impl<'a> Cursor<'a> {
     pub(super) fn text(&self) -> Option<&'a str> {
         let text = self.node.text();
         if text.is_none() {
-            self.refuse(if self.is_null() {
+            self.reject(if self.is_null() {
                 "must not be empty"
             } else {
                 "expected a single value, not a list or a mapping"
@@ -221,7 +221,7 @@ impl<'a> Cursor<'a> {
         match read(self.text()?) {
             Ok(value) => Some(value),
             Err(why) => {
-                self.refuse(why.to_string());
+                self.reject(why.to_string());
                 None
             }
         }
@@ -323,7 +323,7 @@ impl<'a> Cursor<'a> {
             Found::Bytes(bytes) => Some(bytes),
             Found::Wanted => None,
             Found::Missing(why) => {
-                self.refuse(format!("cannot read {}: {why}", shown(path)));
+                self.reject(format!("cannot read {}: {why}", shown(path)));
                 None
             }
         }

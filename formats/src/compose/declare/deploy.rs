@@ -59,7 +59,7 @@ impl Kind {
     /// The service mode, with the replica count if the file specifies one.
     pub(super) fn mode(self, from: &Cursor<'_>, replicas: Option<u32>) -> Mode {
         if replicas.is_some() && matches!(self, Self::Global | Self::GlobalJob) {
-            from.refuse("a global service runs one task per node; remove the replica count");
+            from.reject("a global service runs one task per node; remove the replica count");
         }
         let (count, deadline) = (replicas.unwrap_or(1), Duration::ZERO);
         match self {
@@ -118,7 +118,7 @@ fn generic_resources(from: &Cursor<'_>, into: &mut Draft) {
             (Some(kind), Some(count)) => {
                 into.resources.generic.insert(kind.to_owned(), count);
             }
-            _ => item.refuse("expected a `discrete_resource_spec` with a `kind` and a numeric `value`"),
+            _ => item.reject("expected a `discrete_resource_spec` with a `kind` and a numeric `value`"),
         }
     }
 }

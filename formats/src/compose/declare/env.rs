@@ -32,7 +32,7 @@ pub(super) fn complete(from: &Cursor<'_>, into: &mut Draft) {
 fn environment(from: &Cursor<'_>) -> BTreeMap<String, Option<String>> {
     let pairs = from.pairs();
     if pairs.iter().any(|(name, _)| name.is_empty()) {
-        from.refuse("expected NAME=VALUE");
+        from.reject("expected NAME=VALUE");
     }
     let resolve = |(name, value): (String, Option<String>)| {
         let value = value.or_else(|| from.scope.variable(&name).map(str::to_owned));
@@ -91,7 +91,7 @@ fn read(
         ));
     }
     if let Err(why) = added {
-        from.refuse(format!("{}: {why}", shown(&file.path)));
+        from.reject(format!("{}: {why}", shown(&file.path)));
     }
 }
 

@@ -22,7 +22,7 @@ pub(super) fn routes(from: &Cursor<'_>, into: &mut Draft) {
 
 fn long_form(from: &Cursor<'_>) -> Option<HttpRoute> {
     let Some(route) = from.get("route") else {
-        from.refuse("`route` is missing: the host, as in `route: example.com/api=8080`");
+        from.reject("`route` is missing: the host, as in `route: example.com/api=8080`");
         return None;
     };
     let mut text = route.text()?.to_owned();
@@ -34,10 +34,10 @@ fn long_form(from: &Cursor<'_>) -> Option<HttpRoute> {
         };
         // An empty allow list must not allow everyone.
         if values.is_empty() {
-            value.refuse("a value is missing");
+            value.reject("a value is missing");
         }
         if !rswarm_routes::options::NAMES.contains(&key) {
-            value.refuse(format!(
+            value.reject(format!(
                 "unknown option{}",
                 rswarm_control::spelling::hint(key, rswarm_routes::options::NAMES)
             ));
@@ -45,7 +45,7 @@ fn long_form(from: &Cursor<'_>) -> Option<HttpRoute> {
         }
         text.extend(values.iter().map(|value| format!(",{}", csv::quote(&format!("{key}={value}")))));
     }
-    text.parse().map_err(|error| from.refuse(format!("{error}"))).ok()
+    text.parse().map_err(|error| from.reject(format!("{error}"))).ok()
 }
 
 /// Replaces the keys of secrets and configs with their names in the cluster.

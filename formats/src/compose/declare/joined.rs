@@ -56,8 +56,8 @@ fn network_mode(from: &Cursor<'_>, into: &mut Draft) {
     match from.text() {
         None | Some("" | "bridge" | "default") => {}
         Some(HOST_NETWORK) => into.is_on_host = true,
-        Some("none") => from.refuse("every container must join a network; use one with `internal: true` to block outbound traffic"),
-        Some(other) => from.refuse(format!(
+        Some("none") => from.reject("every container must join a network; use one with `internal: true` to block outbound traffic"),
+        Some(other) => from.reject(format!(
             "`{}` is not supported: containers cannot share a network namespace; attach both to the same network",
             shown(other)
         )),
@@ -90,7 +90,7 @@ fn join(from: &Cursor<'_>, key: &str, attachment: Attachment, into: &mut Draft) 
         into.external.insert(("network", network.name.clone()));
     }
     if attachment.address.is_some() && !network.is_external && network.value.subnet.is_none() {
-        from.refuse(format!(
+        from.reject(format!(
             "`ipv4_address` needs a subnet; add `ipam.config` to the network `{}`",
             shown(key)
         ));
@@ -107,7 +107,7 @@ pub(super) fn complete(from: &Cursor<'_>, into: &mut Draft) {
         return;
     }
     if !into.networks.is_empty() {
-        from.refuse("the host network cannot be combined with other networks; remove one of them");
+        from.reject("the host network cannot be combined with other networks; remove one of them");
     }
     if into.endpoint.ports.iter().any(|port| port.mode == PortMode::Ingress) {
         from.note(
@@ -131,7 +131,7 @@ pub(super) fn joined(from: &Cursor<'_>, draft: &Draft, key: &str) -> Vec<Joined>
         );
         aliases.remove(&from.scope.service_name(key));
         if aliases.len() > ALIASES_MAX {
-            from.refuse(format!("a service can have at most {ALIASES_MAX} aliases on a network"));
+            from.reject(format!("a service can have at most {ALIASES_MAX} aliases on a network"));
         }
         Some(Joined { network, aliases, address: own.address })
     };

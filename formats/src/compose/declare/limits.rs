@@ -62,9 +62,9 @@ impl LegacyLimits {
         match self.memory_and_swap {
             None | Some(Swap::None) => {}
             Some(Swap::Unlimited) => into.bounds.swap = Swap::Unlimited,
-            Some(Swap::Bytes(_)) if memory == 0 => from.refuse("`memswap_limit` requires `mem_limit`"),
+            Some(Swap::Bytes(_)) if memory == 0 => from.reject("`memswap_limit` requires `mem_limit`"),
             Some(Swap::Bytes(both)) if both < memory => {
-                from.refuse("`memswap_limit` includes `mem_limit`, so it cannot be smaller");
+                from.reject("`memswap_limit` includes `mem_limit`, so it cannot be smaller");
             }
             Some(Swap::Bytes(both)) if both == memory => into.bounds.swap = Swap::None,
             Some(Swap::Bytes(both)) => into.bounds.swap = Swap::Bytes(both - memory),
@@ -95,11 +95,11 @@ fn micros(from: &Cursor<'_>) -> Option<u64> {
 }
 
 fn oom_score_adj(from: &Cursor<'_>, into: &mut Draft) {
-    into.container.profile.oom_score_adj = from.number().unwrap_or_default();
+    into.container.options.oom_score_adj = from.number().unwrap_or_default();
 }
 
 fn shm_size(from: &Cursor<'_>, into: &mut Draft) {
-    into.container.profile.shm_bytes = Some(bytes(from)).filter(|bytes| *bytes > 0);
+    into.container.options.shm_bytes = Some(bytes(from)).filter(|bytes| *bytes > 0);
 }
 
 fn storage_opt(from: &Cursor<'_>, into: &mut Draft) {
@@ -115,7 +115,7 @@ fn platform(from: &Cursor<'_>, into: &mut Draft) {
     let mut parts = platform.split('/');
     let (os, arch, variant) = (parts.next().unwrap_or_default(), parts.next(), parts.next());
     if !os.eq_ignore_ascii_case("linux") {
-        from.refuse(format!("nodes run Linux, not `{}`", shown(os)));
+        from.reject(format!("nodes run Linux, not `{}`", shown(os)));
     }
     if variant.is_some() {
         from.note("nodes are chosen by their architecture, whatever its variant");
@@ -123,7 +123,7 @@ fn platform(from: &Cursor<'_>, into: &mut Draft) {
     if let Some(arch) = arch {
         match format!("node.platform.arch=={arch}").parse::<Constraint>() {
             Ok(constraint) => into.placement.constraints.push(constraint),
-            Err(why) => from.refuse(why.to_string()),
+            Err(why) => from.reject(why.to_string()),
         }
     }
 }
@@ -136,12 +136,12 @@ fn ulimits(from: &Cursor<'_>, into: &mut Draft) {
             if value.is_map() { format!("{}:{}", limit("soft"), limit("hard")) } else { text(&value) };
         match short::ulimit(&format!("{name}={limits}")) {
             Ok((name, _)) if !Ulimit::NAMES.contains(&name.as_str()) => {
-                value.refuse(format!("unknown ulimit; expected one of {}", Ulimit::NAMES.join(", ")));
+                value.reject(format!("unknown ulimit; expected one of {}", Ulimit::NAMES.join(", ")));
             }
             Ok((name, ulimit)) => {
-                into.container.profile.ulimits.insert(name, ulimit);
+                into.container.options.ulimits.insert(name, ulimit);
             }
-            Err(why) => value.refuse(why),
+            Err(why) => value.reject(why),
         }
     }
 }
@@ -159,7 +159,7 @@ pub(super) const BLKIO: &[Key<Bounds>] = &[
 fn rates(from: &Cursor<'_>, into: &mut Bounds, set: fn(&mut IoBound, u64)) {
     for item in from.items() {
         let (Some(path), Some(rate)) = (item.get("path"), item.get("rate")) else {
-            item.refuse("`path` and `rate` are required");
+            item.reject("`path` and `rate` are required");
             continue;
         };
         let (device, rate) = (text(&path), bytes(&rate));
@@ -195,7 +195,7 @@ pub(super) const GPUS: &[Key<Gpus>] = &[
 /// `all`, or requests.
 pub(super) fn gpus(from: &Cursor<'_>, into: &mut Draft) {
     if from.node.text() == Some("all") {
-        into.container.profile.devices.push(Device::named(format!("{GPU}=all")));
+        into.container.options.devices.push(Device::named(format!("{GPU}=all")));
         return;
     }
     for item in from.items() {
@@ -204,19 +204,19 @@ pub(super) fn gpus(from: &Cursor<'_>, into: &mut Draft) {
         let Gpus { count, ids, driver, capabilities } = request;
         let is_gpu = capabilities.is_empty() || capabilities.iter().any(|capability| capability == "gpu");
         if !is_gpu || !["", "nvidia", "cdi"].contains(&driver.as_str()) {
-            item.refuse(
+            item.reject(
                 "only NVIDIA GPUs are supported here; list other devices under `devices` as VENDOR/CLASS=NAME",
             );
             continue;
         }
-        let devices = &mut into.container.profile.devices;
+        let devices = &mut into.container.options.devices;
         match count.as_deref() {
             _ if driver == "cdi" => devices.extend(ids.into_iter().map(Device::named)),
             _ if !ids.is_empty() => devices.extend(ids.iter().map(|id| Device::named(format!("{GPU}={id}")))),
             None | Some("all" | "-1") => devices.push(Device::named(format!("{GPU}=all"))),
             Some(count) => match count.parse::<u64>() {
                 Ok(count) => *into.resources.generic.entry(GPU.to_owned()).or_default() += count,
-                Err(_) => item.refuse(format!("`{}` is neither a number nor `all`", shown(count))),
+                Err(_) => item.reject(format!("`{}` is neither a number nor `all`", shown(count))),
             },
         }
     }

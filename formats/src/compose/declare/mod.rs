@@ -88,13 +88,13 @@ fn declare(scope: &Scope<'_>) -> Declared {
     object(&top, &[TOP], &mut ());
     let objects = Rc::new(Objects::read(&top));
     let mut drafts = BTreeMap::new();
-    let mut refused = BTreeSet::new();
+    let mut rejected = BTreeSet::new();
     let services = top.get("services").map(|services| services.entries()).unwrap_or_default();
     for (key, from) in &services {
         let before = scope.refusals();
         drafts.insert(*key, service::read(from, &objects));
         if scope.refusals() > before {
-            refused.insert(*key);
+            rejected.insert(*key);
         }
     }
     relate(&mut drafts);
@@ -103,7 +103,7 @@ fn declare(scope: &Scope<'_>) -> Declared {
     let mut stuck = services.iter().filter(|(key, _)| stuck.binary_search(key).is_ok());
     let waiting = stuck.find_map(|(key, from)| Some((from, cycle_through(key, waits)?)));
     if let Some((from, cycle)) = waiting {
-        from.refuse(format!("dependency cycle: {cycle}"));
+        from.reject(format!("dependency cycle: {cycle}"));
     }
     let mut declared = Declared {
         name: scope.stack().map(str::to_owned),
@@ -123,12 +123,12 @@ fn declare(scope: &Scope<'_>) -> Declared {
         let before = scope.refusals();
         let service = draft.finish(from, key);
         if let Some(other) = names.insert(service.spec.name.clone(), key) {
-            from.refuse(format!(
+            from.reject(format!(
                 "its name in the cluster conflicts with the service `{}`; rename one",
                 shown(other)
             ));
         }
-        if scope.refusals() == before && !refused.contains(key) {
+        if scope.refusals() == before && !rejected.contains(key) {
             from.applied(format!("service {}", service.spec.name));
             declared.services.insert(service.spec.name.clone(), service);
         }
@@ -142,7 +142,7 @@ fn declare(scope: &Scope<'_>) -> Declared {
         if let Some(other) =
             keys.insert(&network.name, key).filter(|other| is_renamed(other) || is_renamed(key))
         {
-            from.refuse(format!(
+            from.reject(format!(
                 "its name in the cluster conflicts with the network `{}`; rename one",
                 shown(other)
             ));
@@ -186,7 +186,7 @@ fn add(
         let name = draft.name.clone();
         let bytes = draft.bytes.clone();
         if all.entry((draft.kind, name.clone())).or_insert(draft).bytes != bytes {
-            from.refuse(format!(
+            from.reject(format!(
                 "two different secrets or configs would be called {name}; rename one with `name:`"
             ));
         }
@@ -201,7 +201,7 @@ pub struct KnownKey {
     /// The effect of the key.
     pub outcome: Outcome,
     /// A note, or the reason why the key is ignored or rejected.
-    pub remark: String,
+    pub warning: String,
 }
 
 /// All keys of files, services and other objects, followed by their nested keys.
@@ -249,12 +249,12 @@ pub fn keys() -> Vec<KnownKey> {
 fn known<T>(parent: &str, tables: &[&[Key<T>]]) -> Vec<KnownKey> {
     let mut all: Vec<&Key<T>> = tables.iter().copied().flatten().collect();
     all.sort_by_key(|(name, ..)| *name);
-    let known = |(name, meaning, remark): &Key<T>| KnownKey {
+    let known = |(name, meaning, warning): &Key<T>| KnownKey {
         path: format!("{parent}{name}"),
         outcome: meaning.outcome(),
-        remark: match meaning {
-            Only(defaults) => format!("except `{}`; {remark}", defaults.join("`, `")),
-            Applied(_) | Noted | Rejected => (*remark).to_owned(),
+        warning: match meaning {
+            Only(defaults) => format!("except `{}`; {warning}", defaults.join("`, `")),
+            Applied(_) | Noted | Rejected => (*warning).to_owned(),
         },
     };
     all.into_iter().map(known).collect()

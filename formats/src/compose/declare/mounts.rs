@@ -100,7 +100,7 @@ fn volumes(from: &Cursor<'_>, into: &mut Draft) {
         if !entry.target.starts_with('/') {
             let target = shown(&entry.target);
             let is_volume = entry.source.is_empty() && into.objects.volumes.contains_key(&entry.target);
-            item.refuse(match is_volume {
+            item.reject(match is_volume {
                 true => format!("the volume has no container path; use `{target}:/PATH`"),
                 false => format!("`{target}` is not an absolute path in the container"),
             });
@@ -120,7 +120,7 @@ fn volumes(from: &Cursor<'_>, into: &mut Draft) {
                     gid: 0,
                 });
             }
-            other => item.refuse(format!(
+            other => item.reject(format!(
                 "mount type `{}` is not supported; expected volume, bind or tmpfs",
                 shown(other)
             )),
@@ -177,7 +177,7 @@ fn bind(from: &Cursor<'_>, index: usize, entry: Entry, into: &mut Draft) {
         return;
     }
     if source.is_empty() {
-        return from.refuse("`source` is missing; set it to the path to mount");
+        return from.reject("`source` is missing; set it to the path to mount");
     }
     if propagation != Propagation::default() {
         from.note("the path is copied into the cluster, so no mounts propagate");

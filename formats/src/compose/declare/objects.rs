@@ -71,7 +71,7 @@ pub(super) fn find<'o, T>(
     let found = all.get(key);
     if found.is_none() {
         let hint = hint(key, all.keys().map(String::as_str));
-        from.refuse(format!("the file does not declare `{}`; add it under `{section}:`{hint}", shown(key)));
+        from.reject(format!("the file does not declare `{}`; add it under `{section}:`{hint}", shown(key)));
     }
     found
 }
@@ -138,11 +138,11 @@ fn network(from: &Cursor<'_>, key: &str) -> Object<NetworkSpec> {
     if !is_external {
         object(from, &[NETWORK], &mut value);
         if let Err(why) = check_label("network", &name) {
-            from.refuse(why);
+            from.reject(why);
         }
         // The host network has no separate driver in rswarm.
         if name == HOST_NETWORK {
-            from.refuse("this name is reserved for the host network; add `external: true` to use it");
+            from.reject("this name is reserved for the host network; add `external: true` to use it");
         }
     }
     value.prefix = Some(PREFIX).filter(|_| value.subnet.is_none());
@@ -152,16 +152,16 @@ fn network(from: &Cursor<'_>, key: &str) -> Object<NetworkSpec> {
 fn driver(from: &Cursor<'_>, _: &mut NetworkSpec) {
     match from.text() {
         None | Some("overlay" | "bridge" | "default" | "") => {}
-        Some(HOST_NETWORK) => from.refuse("write `network_mode: host` for the service instead"),
+        Some(HOST_NETWORK) => from.reject("write `network_mode: host` for the service instead"),
         Some(other) => {
-            from.refuse(format!("network driver `{}` is not supported; use overlay", shown(other)))
+            from.reject(format!("network driver `{}` is not supported; use overlay", shown(other)))
         }
     }
 }
 
 fn enable_ipv4(from: &Cursor<'_>, _: &mut NetworkSpec) {
     if !from.flag() {
-        from.refuse("IPv4 cannot be disabled; remove this key");
+        from.reject("IPv4 cannot be disabled; remove this key");
     }
 }
 
@@ -179,7 +179,7 @@ fn driver_opts(from: &Cursor<'_>, into: &mut NetworkSpec) {
             _ if name.starts_with("com.docker.network.bridge.") => {
                 value.note("only applies to bridge networks")
             }
-            _ => value.refuse("unknown network option; only com.docker.network.driver.mtu is supported"),
+            _ => value.reject("unknown network option; only com.docker.network.driver.mtu is supported"),
         }
     }
 }
@@ -193,7 +193,7 @@ fn ipam_config(from: &Cursor<'_>, into: &mut NetworkSpec) {
     for (index, block) in ipv4.iter().enumerate() {
         match index {
             0 => object(block, &[BLOCK], into),
-            _ => block.refuse("a network can have only one subnet"),
+            _ => block.reject("a network can have only one subnet"),
         }
     }
 }
@@ -221,7 +221,7 @@ fn volume(from: &Cursor<'_>, key: &str) -> Object<(VolumeSpec, VolumeScope)> {
         value.labels = labels(from);
         object(from, &[VOLUME], &mut value);
         if let Err(why) = value.file_system() {
-            from.refuse(why);
+            from.reject(why);
         }
     }
     Object { name, is_external, value: (value, super::mounts::scope(from)) }

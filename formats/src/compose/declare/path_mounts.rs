@@ -61,7 +61,7 @@ pub(super) fn complete(service: &Cursor<'_>, into: &mut Draft) {
                 content(from, mount, bytes, into);
             }
             (Storage::Rejected(why), _) => {
-                from.refuse(format!("cannot copy `{}` into the cluster: {why}", shown(&mount.source)))
+                from.reject(format!("cannot copy `{}` into the cluster: {why}", shown(&mount.source)))
             }
             _ => {
                 describe(from, mount, storage, is_spread);
@@ -141,7 +141,7 @@ fn content(from: &Cursor<'_>, mount: &Relative, bytes: &[u8], into: &mut Draft) 
         bytes: contents::opaque(bytes),
     };
     if let Err(why) = contents::check(&draft) {
-        return from.refuse(why);
+        return from.reject(why);
     }
     if !mount.read_only {
         from.note(format!(
@@ -160,7 +160,7 @@ fn content(from: &Cursor<'_>, mount: &Relative, bytes: &[u8], into: &mut Draft) 
         _ if bytes.starts_with(b"#!") => file.mode = 0o555,
         _ => {}
     }
-    let profile = &mut into.container.profile;
+    let profile = &mut into.container.options;
     let (mounted, field) =
         if is_secret { (&mut profile.secrets, "secrets") } else { (&mut profile.configs, "configs") };
     mounted.push(ContentFile { name, ..file });

@@ -46,7 +46,7 @@ fn ports(from: &Cursor<'_>, into: &mut Draft) {
         };
         match port.map(|port| expanded(&port)) {
             Some(Ok(ports)) => into.endpoint.ports.extend(ports),
-            Some(Err(why)) => item.refuse(why),
+            Some(Err(why)) => item.reject(why),
             None => {}
         }
     }

@@ -6,19 +6,19 @@ use crate::short;
 use rswarm_control::model::{Device, Seccomp};
 
 pub(super) const KEYS: &[Key<Draft>] = &[
-    ("cap_add", Applied(|from, into| into.container.profile.cap_add = capabilities(from)), ""),
-    ("cap_drop", Applied(|from, into| into.container.profile.cap_drop = capabilities(from)), ""),
+    ("cap_add", Applied(|from, into| into.container.options.cap_add = capabilities(from)), ""),
+    ("cap_drop", Applied(|from, into| into.container.options.cap_drop = capabilities(from)), ""),
     ("device_cgroup_rules", Rejected, "name the devices themselves under `devices`"),
     ("devices", Applied(devices), "paths, and names in the nodes' CDI files"),
     ("ipc", Applied(ipc), "`host` or `private`"),
     ("pid", Applied(pid), "`host`"),
     (
         "privileged",
-        Applied(|from, into| into.container.profile.privileged = from.flag()),
+        Applied(|from, into| into.container.options.privileged = from.flag()),
         "the container has root privileges on its node",
     ),
     ("security_opt", Applied(security_opt), "`seccomp`, `apparmor` and `no-new-privileges`"),
-    ("sysctls", Applied(|from, into| into.container.profile.sysctls = from.labels()), ""),
+    ("sysctls", Applied(|from, into| into.container.options.sysctls = from.labels()), ""),
     ("userns_mode", Applied(userns), "`host` or `auto`"),
 ];
 
@@ -29,9 +29,9 @@ fn capabilities(from: &Cursor<'_>) -> Vec<String> {
 fn ipc(from: &Cursor<'_>, into: &mut Draft) {
     match from.text() {
         None | Some("" | "private" | "shareable" | "none") => {}
-        Some("host") => into.container.profile.host_ipc = true,
+        Some("host") => into.container.options.host_ipc = true,
         Some(_) => {
-            from.refuse("containers cannot share an IPC namespace; use `host` for both, or share a volume")
+            from.reject("containers cannot share an IPC namespace; use `host` for both, or share a volume")
         }
     }
 }
@@ -39,14 +39,14 @@ fn ipc(from: &Cursor<'_>, into: &mut Draft) {
 fn pid(from: &Cursor<'_>, into: &mut Draft) {
     match from.text() {
         None | Some("") => {}
-        Some("host") => into.container.profile.host_pid = true,
+        Some("host") => into.container.options.host_pid = true,
         Some(_) => from
-            .refuse("containers cannot share a PID namespace; use `host` to see all processes on the node"),
+            .reject("containers cannot share a PID namespace; use `host` to see all processes on the node"),
     }
 }
 
 fn userns(from: &Cursor<'_>, into: &mut Draft) {
-    into.container.profile.userns = from.parsed(short::userns).unwrap_or_default();
+    into.container.options.userns = from.parsed(short::userns).unwrap_or_default();
 }
 
 pub(super) const DEVICE: &[Key<Device>] = &[
@@ -58,7 +58,7 @@ pub(super) const DEVICE: &[Key<Device>] = &[
 fn devices(from: &Cursor<'_>, into: &mut Draft) {
     for item in from.items() {
         if !item.is_map() {
-            into.container.profile.devices.extend(item.parsed(short::device));
+            into.container.options.devices.extend(item.parsed(short::device));
             continue;
         }
         let mut device = Device::named("");
@@ -71,14 +71,14 @@ fn devices(from: &Cursor<'_>, into: &mut Draft) {
                 "rwm".clone_into(&mut device.access);
             }
         }
-        into.container.profile.devices.push(device);
+        into.container.options.devices.push(device);
     }
 }
 
 fn security_opt(from: &Cursor<'_>, into: &mut Draft) {
     for item in from.items() {
         let Some(option) = item.text() else { continue };
-        let profile = &mut into.container.profile;
+        let profile = &mut into.container.options;
         match option.split_once(['=', ':']).unwrap_or((option, "")) {
             ("seccomp", "unconfined") => profile.seccomp = Seccomp::Unconfined,
             ("seccomp", "builtin" | "default") => profile.seccomp = Seccomp::Default,
@@ -90,8 +90,8 @@ fn security_opt(from: &Cursor<'_>, into: &mut Draft) {
             ("apparmor", "builtin" | "default" | "docker-default") => profile.apparmor.clear(),
             ("apparmor", name) if !name.is_empty() => profile.apparmor = name.into(),
             ("label", "disable") => {}
-            ("label", _) => item.refuse("SELinux labels are not supported; remove this option"),
-            _ => item.refuse(format!(
+            ("label", _) => item.reject("SELinux labels are not supported; remove this option"),
+            _ => item.reject(format!(
                 "`{}` is not supported; expected seccomp=unconfined, seccomp=FILE, apparmor=PROFILE or no-new-privileges",
                 shown(option)
             )),
@@ -105,7 +105,7 @@ fn seccomp(from: &Cursor<'_>, path: &str) -> Option<Seccomp> {
     match json.map(|json| json.to_string()) {
         Ok(text) if text.len() <= Seccomp::TEXT_MAX => Some(Seccomp::Custom(text)),
         Ok(text) => {
-            from.refuse(format!(
+            from.reject(format!(
                 "the seccomp profile is {} bytes, but the maximum is {}",
                 text.len(),
                 Seccomp::TEXT_MAX
@@ -113,7 +113,7 @@ fn seccomp(from: &Cursor<'_>, path: &str) -> Option<Seccomp> {
             None
         }
         Err(why) => {
-            from.refuse(format!("{} is not valid JSON: {why}", shown(path)));
+            from.reject(format!("{} is not valid JSON: {why}", shown(path)));
             None
         }
     }

@@ -185,7 +185,7 @@ pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
         from.get("x-on-unhealthy").and_then(|it| it.named(&[("keep", true), ("replace", false)]));
     draft.container.keeps_unhealthy = on_unhealthy.unwrap_or_default();
     if !["image", "build", "provider"].iter().any(|key| has(from, key)) {
-        from.refuse("`image` is missing; set it to the image to run");
+        from.reject("`image` is missing; set it to the image to run");
     }
     env::complete(from, &mut draft);
     joined::complete(from, &mut draft);
@@ -200,10 +200,10 @@ impl Draft {
     pub(super) fn finish(mut self, from: &Cursor<'_>, key: &str) -> ServiceDraft {
         let name = from.scope.service_name(key);
         if let Err(why) = check_label("service", &name) {
-            from.refuse(why);
+            from.reject(why);
         }
         if self.scale.is_some_and(|scale| self.replicas.is_some_and(|replicas| replicas != scale)) {
-            from.refuse("`scale` conflicts with `deploy.replicas`; remove `scale`");
+            from.reject("`scale` conflicts with `deploy.replicas`; remove `scale`");
         }
         let mode = self.mode.mode(from, self.replicas.or(self.scale));
         self.older.complete(from, &mut self.resources);
@@ -245,7 +245,7 @@ impl Draft {
         let must_end = self.is_awaited || self.mode.is_job();
         if must_end && policy.condition == RestartCondition::Any {
             if has(from, "restart") || has(from, "deploy.restart_policy.condition") {
-                from.refuse(
+                from.reject(
                     "the restart policy prevents the service from completing, but it is a job or another service waits \
                     for it to complete; use `restart: on-failure`",
                 );

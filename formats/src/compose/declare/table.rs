@@ -44,8 +44,8 @@ pub(super) fn object<T>(from: &Cursor<'_>, tables: &[&[Key<T>]], into: &mut T) {
             continue;
         }
         let keys = || tables.iter().copied().flatten();
-        let Some((_, meaning, remark)) = keys().find(|(known, ..)| *known == name) else {
-            value.refuse(format!("unknown key{}", hint(name, keys().map(|(known, ..)| *known))));
+        let Some((_, meaning, warning)) = keys().find(|(known, ..)| *known == name) else {
+            value.reject(format!("unknown key{}", hint(name, keys().map(|(known, ..)| *known))));
             continue;
         };
         if value.is_off() && !matches!(meaning, Meaning::Applied(_)) || value.is_null() {
@@ -53,9 +53,9 @@ pub(super) fn object<T>(from: &Cursor<'_>, tables: &[&[Key<T>]], into: &mut T) {
         }
         match meaning {
             Meaning::Applied(apply) => apply(&value, into),
-            Meaning::Noted => value.note(*remark),
+            Meaning::Noted => value.note(*warning),
             Meaning::Only(defaults) if value.node.text().is_some_and(|text| defaults.contains(&text)) => {}
-            Meaning::Only(_) | Meaning::Rejected => value.refuse(*remark),
+            Meaning::Only(_) | Meaning::Rejected => value.reject(*warning),
         }
     }
 }

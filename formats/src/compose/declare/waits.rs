@@ -80,7 +80,7 @@ fn is_service(from: &Cursor<'_>, key: &str, draft: &Draft) -> bool {
     let is_known = services.contains(key);
     if !is_known {
         let hint = hint(key, services.iter().map(String::as_str));
-        from.refuse(format!("the file has no service `{}`{hint}", shown(key)));
+        from.reject(format!("the file has no service `{}`{hint}", shown(key)));
     }
     is_known
 }

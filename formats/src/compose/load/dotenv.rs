@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn mistakes_are_refused_by_line() {
-        for (text, words) in [
+        for (text, message) in [
             ("A=1\nB C=2", "line 2: missing variable name"),
             ("\n=2", "line 2: missing variable name"),
             ("KEY=MIIE\nhunter2/x+y==", "line 2: missing variable name"),
@@ -223,7 +223,7 @@ mod tests {
             ("A=1\n\n# c\nB='\n'\nC=${", "line 6: `${` begins a variable"),
         ] {
             let error = variables(text.as_bytes()).expect_err(text);
-            assert!(error.starts_with(words) && !error.contains("hunter2"), "{text}: {error}");
+            assert!(error.starts_with(message) && !error.contains("hunter2"), "{text}: {error}");
         }
     }
 }

@@ -50,7 +50,7 @@ impl Loader<'_> {
             // It may be in a file that has not been loaded yet.
             if earlier.is_none() && self.needs.is_empty() {
                 let text = format!("`{}` has no service `{name}` that can be extended", source.file);
-                self.refuse(from, &[], text);
+                self.reject(from, &[], text);
             }
             return self.copy(earlier?, from);
         };
@@ -59,7 +59,7 @@ impl Loader<'_> {
         let link = format!("{name} ({})", source.file);
         if chain.contains(&link) || chain.len() >= CHAIN_MAX {
             let text = format!("circular or too deeply nested `extends`: {} → {link}", chain.join(" → "));
-            self.refuse(from, &[], text);
+            self.reject(from, &[], text);
             return None;
         }
         let (other, file) = match &extends.value {
@@ -68,7 +68,7 @@ impl Loader<'_> {
         };
         let Some(other) = other else {
             let text = "`extends` takes the name of a service, or `service:` and `file:`";
-            self.refuse(&extends.at, &["services", name, "extends"], text.to_owned());
+            self.reject(&extends.at, &["services", name, "extends"], text.to_owned());
             return None;
         };
         chain.push(link);
@@ -105,7 +105,7 @@ impl Loader<'_> {
         let is_remote = paths::is_remote(file);
         if is_remote {
             let text = format!("remote file `{file}` is not supported; download it and use its local path");
-            self.refuse(from, &[], text);
+            self.reject(from, &[], text);
         }
         is_remote
     }

@@ -69,8 +69,8 @@ mod tests {
         ] {
             let fault = mistake(text, line);
             assert_eq!(fault.as_ref().map(|fault| fault.line), found.map(|(line, _)| line), "{text:?}");
-            if let (Some(fault), Some((_, words))) = (fault, found) {
-                assert!(fault.text.contains(words), "{fault:?}");
+            if let (Some(fault), Some((_, message))) = (fault, found) {
+                assert!(fault.text.contains(message), "{fault:?}");
             }
         }
     }

@@ -39,14 +39,14 @@ impl Loader<'_> {
         let names = self.names(path, scope, &entry.at)?;
         let Some(first) = names.first() else {
             let text = "an `include` entry must be a path or have the key `path`";
-            self.refuse(&entry.at, &["include"], text.to_owned());
+            self.reject(&entry.at, &["include"], text.to_owned());
             return None;
         };
         self.scopes += 1;
         if including.contains(first) || including.len() >= CHAIN_MAX || self.scopes > INCLUDES_MAX {
             let text =
                 format!("circular or too deeply nested `include`: {} → {first}", including.join(" → "));
-            self.refuse(&entry.at, &["include"], text);
+            self.reject(&entry.at, &["include"], text);
             return None;
         }
         let folder = match entry.get("project_directory").and_then(Node::text) {
@@ -78,11 +78,11 @@ impl Loader<'_> {
             if let Some(text) = files.contents.get(&name) {
                 match dotenv::variables_over(text, &scope.variables) {
                     Ok(read) => variables.extend(read),
-                    Err(why) => self.refuse(&entry.at, &["include"], format!("{name}: {why}")),
+                    Err(why) => self.reject(&entry.at, &["include"], format!("{name}: {why}")),
                 }
             } else if let Some(why) = files.missing.get(&name) {
                 if given.is_some() {
-                    self.refuse(&entry.at, &["include"], format!("cannot read `{name}`: {why}"));
+                    self.reject(&entry.at, &["include"], format!("cannot read `{name}`: {why}"));
                 }
             } else {
                 self.needs.insert(name);

@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn refusals_name_the_variable_and_the_cure() {
-        for (text, words) in [
+        for (text, message) in [
             ("${DOMAIN?set it to your domain}", "`DOMAIN` is required and not set: set it to your domain"),
             ("${EMPTY:?}", "`EMPTY` is required and not set, or empty"),
             ("${}", "use `$$`"),
@@ -182,7 +182,7 @@ mod tests {
             ("${A/b/c}", "`${A:-default}`"),
         ] {
             let error = read(text).expect_err(text);
-            assert!(error.contains(words), "{text}: {error}");
+            assert!(error.contains(message), "{text}: {error}");
         }
         assert!(read(&format!("{}A", "${B:-".repeat(99))).is_err());
         assert!(read(&format!("{}{}", "${B:-".repeat(99), "}".repeat(99))).is_err());

@@ -50,7 +50,7 @@ impl Loader<'_> {
                     "`{name}` depends on `{other}`, which is only enabled by the profile `{profiles}`; add `--profile`, or \
                      `required: false` to the dependency"
                 );
-                self.remark(at, &["services", name, "depends_on"], Outcome::Rejected, text);
+                self.warning(at, &["services", name, "depends_on"], Outcome::Rejected, text);
             }
         }
     }

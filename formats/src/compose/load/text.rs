@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn damaged_text_is_refused_with_its_line() {
         let large = vec![b' '; BYTES_MAX + 1];
-        for (bytes, line, words) in [
+        for (bytes, line, message) in [
             (&b"a: 1\nb: caf\xe9\n"[..], 2, "save the file as UTF-8"),
             (b"a\0:\0", 1, "NUL byte"),
             (b"\xff\xfea\0:", 1, "invalid UTF-16"),
@@ -87,7 +87,7 @@ mod tests {
         ] {
             let fault = decoded(bytes).expect_err("no text");
             assert_eq!(fault.line, line, "{fault:?}");
-            assert!(fault.text.contains(words), "{fault:?}");
+            assert!(fault.text.contains(message), "{fault:?}");
         }
     }
 }

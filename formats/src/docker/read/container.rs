@@ -36,7 +36,7 @@ pub(super) fn spec(from: &mut Fields, before: &ContainerSpec) -> ContainerSpec {
         health: from.object("Healthcheck", health),
         keeps_unhealthy: from.kept("KeepUnhealthy", &before.keeps_unhealthy, Fields::flag),
         readiness: from.kept("Readiness", &before.readiness, |from, key| from.object(key, readiness)),
-        profile: profile::profile(from, &before.profile),
+        options: profile::options(from, &before.options),
     }
 }
 
@@ -82,13 +82,13 @@ fn mount(from: &mut Fields, before: &[Mount]) -> Option<Mount> {
             let upload = former.filter(|(volume, _)| *volume == source).map(|(_, upload)| upload.clone());
             let digest = from.object("Upload", |from| from.text("Path").and(from.text("Digest")));
             if digest.is_some_and(|digest| upload.as_ref().is_none_or(|upload| upload.digest != digest)) {
-                from.refuse("Upload", "only `rswarm up` and `rswarm stack deploy` upload files");
+                from.reject("Upload", "only `rswarm up` and `rswarm stack deploy` upload files");
             }
             Some(Mount::Volume { source, target, read_only, no_copy, spec, scope, upload })
         }
         Some("tmpfs") => {
             if !source.is_empty() || read_only {
-                from.refuse("Type", "a tmpfs mount cannot have a source or be read-only");
+                from.reject("Type", "a tmpfs mount cannot have a source or be read-only");
             }
             let former = before.iter().find_map(|former| match former {
                 Mount::Tmpfs { target: known, uid, gid, .. } if *known == target => Some((*uid, *gid)),
@@ -106,7 +106,7 @@ fn mount(from: &mut Fields, before: &[Mount]) -> Option<Mount> {
             }))
         }
         _ => {
-            from.refuse("Type", "expected volume, bind or tmpfs");
+            from.reject("Type", "expected volume, bind or tmpfs");
             None
         }
     }
@@ -151,7 +151,7 @@ fn readiness(from: &mut Fields) -> Option<Readiness> {
 
 fn test(from: &mut Fields) -> HealthTest {
     parse_test(&from.texts("Test")).unwrap_or_else(|why| {
-        from.refuse("Test", why);
+        from.reject("Test", why);
         HealthTest::Image
     })
 }

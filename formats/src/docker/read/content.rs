@@ -44,11 +44,11 @@ mod tests {
     #[test]
     fn a_refusal_does_not_quote_the_bytes() {
         let json = json!({ "Name": "key", "Data": "hunter2!", "Driver": { "Name": "vault" } });
-        let refused = read::content(&json, ContentKind::Secret).expect_err("it is wrong").to_string();
-        assert!(refused.contains("Data: invalid Base64"), "{refused}");
+        let rejected = read::content(&json, ContentKind::Secret).expect_err("it is wrong").to_string();
+        assert!(rejected.contains("Data: invalid Base64"), "{rejected}");
         assert!(
-            refused.contains("Driver: not supported by rswarm") && !refused.contains("hunter2"),
-            "{refused}"
+            rejected.contains("Driver: not supported by rswarm") && !rejected.contains("hunter2"),
+            "{rejected}"
         );
     }
 }

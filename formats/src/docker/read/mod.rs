@@ -97,7 +97,7 @@ mod tests {
     };
     use serde_json::json;
 
-    fn refused(json: &Json) -> String {
+    fn rejected(json: &Json) -> String {
         service(json, Absent::Default).expect_err("it asks for something else").to_string()
     }
 
@@ -172,10 +172,10 @@ mod tests {
         assert!(matches!(&container.mounts[0], Mount::Volume { spec, .. } if spec.labels["a"] == "b"));
         assert!(matches!(container.mounts[1], Mount::Tmpfs { exec: true, .. }));
         assert_eq!(container.health.test, HealthTest::Probe(Probe::Shell("true".into())));
-        assert_eq!(container.profile.hosts.len(), 3);
-        assert_eq!(container.profile.hosts[2].1, HOST_GATEWAY_ADDR);
-        assert_eq!(container.profile.cap_add, ["SYS_TIME"]);
-        assert_eq!(container.profile.log.name.as_deref(), Some("json-file"));
+        assert_eq!(container.options.hosts.len(), 3);
+        assert_eq!(container.options.hosts[2].1, HOST_GATEWAY_ADDR);
+        assert_eq!(container.options.cap_add, ["SYS_TIME"]);
+        assert_eq!(container.options.log.name.as_deref(), Some("json-file"));
         assert_eq!(container.stop_grace, Duration::from_secs(10));
         assert_eq!(
             (task.restart.condition, task.restart.delay),
@@ -253,10 +253,10 @@ mod tests {
             ("/Colour", json!("red"), "Colour: not supported by rswarm"),
             ("/Labels", json!([]), "Labels: `[]` is not an object"),
         ] {
-            let refused = refused(&with(part, value));
-            assert!(refused.contains(why), "{part}: {refused}");
+            let rejected = rejected(&with(part, value));
+            assert!(rejected.contains(why), "{part}: {rejected}");
         }
-        let both = refused(&json!({ "Colour": "red", "TaskTemplate": 7 }));
+        let both = rejected(&json!({ "Colour": "red", "TaskTemplate": 7 }));
         assert!(both.contains("Colour") && both.contains("`7` is not an object"), "all at once: {both}");
     }
 
@@ -277,7 +277,7 @@ mod tests {
         shortened[0]["SecretID"] = json!("000000000000t");
         let other = spec(shortened, Absent::Kept(&before));
         assert_eq!(
-            other.task.containers[0].profile.secrets[0].version, 0,
+            other.task.containers[0].options.secrets[0].version, 0,
             "another secret: the current version"
         );
     }
@@ -294,9 +294,9 @@ mod tests {
             assert_eq!(draft.spec.mode, mode);
         }
         for json in [json!({ "Global": {}, "Replicated": {} }), json!({ "global-job": {} })] {
-            assert!(refused(&with("/Mode", json)).contains("exactly one mode"));
+            assert!(rejected(&with("/Mode", json)).contains("exactly one mode"));
         }
-        assert!(refused(&with("/name", json!("db"))).contains("specified twice"));
+        assert!(rejected(&with("/name", json!("db"))).contains("specified twice"));
     }
 
     #[test]
@@ -320,10 +320,10 @@ mod tests {
         assert_eq!(spec.subnet.map(|subnet| subnet.to_string()).as_deref(), Some("10.44.0.0/24"));
         assert_eq!(notes.len(), 2);
         let bridge = json!({ "Name": "bridge", "Driver": "bridge", "Scope": "local", "EnableIPv6": true });
-        let refused = network(&bridge).expect_err("there are only overlays").to_string();
+        let rejected = network(&bridge).expect_err("there are only overlays").to_string();
         assert!(
-            refused.contains("Driver: invalid value `bridge`") && refused.contains("EnableIPv6"),
-            "{refused}"
+            rejected.contains("Driver: invalid value `bridge`") && rejected.contains("EnableIPv6"),
+            "{rejected}"
         );
     }
 }

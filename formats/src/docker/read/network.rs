@@ -14,7 +14,7 @@ pub(super) fn spec(from: &mut Fields) -> NetworkSpec {
     from.only("Driver", &["overlay"]);
     from.only("Scope", &["swarm"]);
     if from.has("EnableIPv4") && !from.flag("EnableIPv4") {
-        from.refuse("EnableIPv4", "IPv4 cannot be disabled");
+        from.reject("EnableIPv4", "IPv4 cannot be disabled");
     }
     let (subnet, gateway, ip_range) = from.object("IPAM", addresses);
     NetworkSpec {
@@ -38,7 +38,7 @@ fn addresses(from: &mut Fields) -> (Option<Subnet>, Option<Ipv4Addr>, Option<Sub
         Some((subnet, gateway, from.parsed("IPRange", str::parse)))
     });
     if blocks.len() > 1 {
-        from.refuse("Config", "a network can have only one subnet");
+        from.reject("Config", "a network can have only one subnet");
     }
     blocks.first().copied().unwrap_or_default()
 }

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use rswarm_control::ContentId;
 use rswarm_control::model::{ContentFile, OnChange};
-use rswarm_control::model::{Device, DnsConfig, LogDriver, Profile, Seccomp, Ulimit, Userns};
+use rswarm_control::model::{Device, DnsConfig, LogDriver, RuntimeOptions, Seccomp, Ulimit, Userns};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -25,20 +25,20 @@ const OWN: [&str; 9] = [
 
 /// Reads a field that has a key of its own.
 macro_rules! field {
-    ($from:ident, $before:ident, $profile:ident.$field:ident [$key:literal $(by $function:ident)?]) => {
-        $profile.$field = value($from, $key, &$before.$field)
+    ($from:ident, $before:ident, $options:ident.$field:ident [$key:literal $(by $function:ident)?]) => {
+        $options.$field = value($from, $key, &$before.$field)
     };
     ($($other:tt)+) => {};
 }
 
 macro_rules! read {
-    (struct Profile $level:tt $wire:tt $kind:tt {$(
+    (struct RuntimeOptions $level:tt $wire:tt $kind:tt {$(
         $field:ident $own:tt $max:tt $parts:tt $json:tt
     ),+}) => {
         /// Reads the options that have a key. In Docker's JSON, the log driver and the networks are outside the
         /// container spec.
-        pub(super) fn profile(from: &mut Fields, before: &Profile) -> Profile {
-            let mut profile = Profile { log: LogDriver::default(), host_network: false, ..before.clone() };
+        pub(super) fn options(from: &mut Fields, before: &RuntimeOptions) -> RuntimeOptions {
+            let mut profile = RuntimeOptions { log: LogDriver::default(), host_network: false, ..before.clone() };
             $(field!(from, before, profile.$field $json);)+
             privileges(from, &mut profile);
             for name in profile.cap_add.iter_mut().chain(&mut profile.cap_drop) {
@@ -50,7 +50,7 @@ macro_rules! read {
         }
     };
 }
-rswarm_control::Profile!(read);
+rswarm_control::RuntimeOptions!(read);
 
 fn value<T: Read + Clone>(from: &mut Fields, key: &str, before: &T) -> T {
     if OWN.contains(&key) { from.kept(key, before, T::read) } else { T::read(from, key) }
@@ -92,7 +92,7 @@ types! {
     Userns = |from, key| userns(from, key);
 }
 
-fn privileges(from: &mut Fields, profile: &mut Profile) {
+fn privileges(from: &mut Fields, profile: &mut RuntimeOptions) {
     let (seccomp, apparmor) = from.object("Privileges", |from| {
         // This is the default for all containers.
         from.skip(&["NoNewPrivileges"]);
@@ -105,8 +105,8 @@ fn privileges(from: &mut Fields, profile: &mut Profile) {
     });
     profile.seccomp = seccomp;
     if apparmor == Some(true) {
-        profile.apparmor = Profile::UNCONFINED.into();
-    } else if profile.apparmor == Profile::UNCONFINED {
+        profile.apparmor = RuntimeOptions::UNCONFINED.into();
+    } else if profile.apparmor == RuntimeOptions::UNCONFINED {
         profile.apparmor.clear();
     }
 }
@@ -166,7 +166,7 @@ fn seccomp(from: &mut Fields) -> Seccomp {
         (Some("unconfined"), None) => Seccomp::Unconfined,
         (Some("custom"), Some(text)) => Seccomp::Custom(text),
         _ => {
-            from.refuse("Mode", "expected default, unconfined, or custom with a Profile");
+            from.reject("Mode", "expected default, unconfined, or custom with a Profile");
             Seccomp::Default
         }
     }
@@ -177,7 +177,7 @@ fn userns(from: &mut Fields, key: &str) -> Userns {
         None | Some("host") => Userns::Host,
         Some("auto") => Userns::Auto,
         Some(_) => {
-            from.refuse(key, "expected host or auto");
+            from.reject(key, "expected host or auto");
             Userns::Host
         }
     }

@@ -53,7 +53,7 @@ fn dependencies(from: &mut Fields, key: &str) -> Dependencies {
             found.insert(service, condition);
         } else {
             let possible = all.map(Condition::word).join(" or ");
-            from.refuse(key, format!("invalid value `{word}`; expected {possible}"));
+            from.reject(key, format!("invalid value `{word}`; expected {possible}"));
         }
     }
     found
@@ -65,7 +65,7 @@ fn joined(from: &mut Fields) -> Option<Joined> {
     for option in from.pairs("DriverOpts").into_keys() {
         // These are the only options that Docker applies on an overlay network.
         if option.starts_with("com.docker.network.endpoint.") {
-            from.refuse(
+            from.reject(
                 "DriverOpts",
                 format!("`{option}` is not supported; set sysctls on the container instead"),
             );
@@ -76,7 +76,7 @@ fn joined(from: &mut Fields) -> Option<Joined> {
     match from.text("Target") {
         Some(network) => Some(Joined { network, aliases, address }),
         None => {
-            from.refuse("Target", "required: the network to join");
+            from.reject("Target", "required: the network to join");
             None
         }
     }
@@ -157,7 +157,7 @@ fn port(from: &mut Fields, index: usize, before: &[PortSpec]) -> PortSpec {
     let former = before.get(index).into_iter().chain(before).find(is_same).and_then(|it| it.host_ip);
     port.host_ip = from.kept("HostIP", &former, |from, key| from.parsed(key, str::parse));
     if port.target == 0 {
-        from.refuse("TargetPort", "required: the port in the container");
+        from.reject("TargetPort", "required: the port in the container");
     }
     port.proxy_protocol = from.kept("ProxyProtocol", &before.contains(&port), |from, key| {
         let read = |text: &str| match text {

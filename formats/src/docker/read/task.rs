@@ -12,11 +12,11 @@ use std::collections::BTreeMap;
 pub(super) fn spec(from: &mut Fields, before: &TaskSpec) -> TaskSpec {
     from.only("Runtime", &["container"]);
     if !from.has("ContainerSpec") {
-        from.refuse("ContainerSpec", "required: the container to run");
+        from.reject("ContainerSpec", "required: the container to run");
     }
     let main = before.containers.first().cloned().unwrap_or_else(|| ContainerSpec::new(""));
     let mut container = from.object("ContainerSpec", |from| container::spec(from, &main));
-    container.profile.log = from
+    container.options.log = from
         .object("LogDriver", |from| LogDriver { name: from.text("Name"), options: from.pairs("Options") });
     TaskSpec {
         containers: vec![container],
@@ -49,7 +49,7 @@ fn resources(from: &mut Fields, before: &Bounds) -> TaskResources {
     }
     // For this key, 0 is an explicit setting too.
     if from.number::<i64>("MemorySwappiness").is_some() {
-        from.refuse("MemorySwappiness", "not supported by rswarm");
+        from.reject("MemorySwappiness", "not supported by rswarm");
     }
     TaskResources { limits, reservations, generic, bounds }
 }
@@ -69,7 +69,7 @@ fn generic(from: &mut Fields) -> BTreeMap<String, u64> {
     let all = from.objects("GenericResources", |from, _| {
         // Swarm stores such a request, but never schedules its tasks.
         if from.has("NamedResourceSpec") {
-            from.refuse(
+            from.reject(
                 "NamedResourceSpec",
                 "resources can only be reserved by count; use DiscreteResourceSpec",
             );
@@ -126,7 +126,7 @@ fn placement(from: &mut Fields, before: &Placement) -> Placement {
         affinities: affinities(from, &before.affinities),
         preferences: from
             .objects("Preferences", |from, index| preference(from, before.preferences.get(index))),
-        filling: from.kept("Filling", &before.filling, Fields::named),
+        strategy: from.kept("Filling", &before.strategy, Fields::named),
     }
 }
 

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 /// The timeout for each operation in these tests.
 const SOON: Duration = Duration::from_secs(60);
 
-pub struct Place {
+pub struct Fixture {
     /// The plain HTTP and HTTPS addresses.
     pub plain: SocketAddr,
     pub tls: SocketAddr,
@@ -34,7 +34,7 @@ pub struct Place {
     closing: CancellationToken,
 }
 
-impl Drop for Place {
+impl Drop for Fixture {
     fn drop(&mut self) {
         self.closing.cancel();
     }
@@ -51,7 +51,7 @@ async fn listen() -> (TcpListener, SocketAddr) {
     (listener, address)
 }
 
-impl Place {
+impl Fixture {
     /// Starts the gateway, with HTTP/1.1 tasks at `/` and h2c tasks at `/rpc`.
     pub async fn new(timeouts: ClientTimeouts) -> Self {
         let (one, one_at) = listen().await;

@@ -1,6 +1,6 @@
 //! The real curl and h2load. Tests are skipped where these are not installed.
 
-use super::place::{Place, soon};
+use super::place::{Fixture, soon};
 use rswarm_gateway::ClientTimeouts;
 use std::time::Duration;
 use tokio::process::Command;
@@ -12,53 +12,53 @@ async fn output(program: &str, words: &[&str]) -> Option<String> {
         eprintln!("skipped: {program} is not installed");
         return None;
     };
-    let told = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success(), "{program}: {told}{}", String::from_utf8_lossy(&output.stderr));
-    Some(told)
+    let report = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success(), "{program}: {report}{}", String::from_utf8_lossy(&output.stderr));
+    Some(report)
 }
 
 #[tokio::test]
 async fn curl_gets_an_answer_by_each_protocol() {
-    let place = Place::new(ClientTimeouts::default()).await;
+    let fixture = Fixture::new(ClientTimeouts::default()).await;
     let directory = tempfile::tempdir().expect("a directory");
     let certificate = directory.path().join("certificate.pem");
-    std::fs::write(&certificate, &place.certificate).expect("a file");
+    std::fs::write(&certificate, &fixture.certificate).expect("a file");
     let certificate = certificate.to_str().expect("a readable path");
     for (scheme, port, option, version) in [
-        ("http", place.plain.port(), "--http1.1", "1.1"),
-        ("https", place.tls.port(), "--http1.1", "1.1"),
-        ("https", place.tls.port(), "--http2", "2"),
+        ("http", fixture.plain.port(), "--http1.1", "1.1"),
+        ("https", fixture.tls.port(), "--http1.1", "1.1"),
+        ("https", fixture.tls.port(), "--http2", "2"),
     ] {
         let (url, resolve) = (format!("{scheme}://a.test:{port}/"), format!("a.test:{port}:127.0.0.1"));
         let words = ["-sS", option, "--noproxy", "*", "--cacert", certificate, "--resolve", &resolve];
         let more = ["-w", "%{http_version} %{http_code}", "-d", "12345", &url];
-        let Some(told) = output("curl", &[&words[..], &more].concat()).await else { return };
-        assert_eq!(told, format!("5 bytes\n{version} 200"), "{url} {option}");
+        let Some(report) = output("curl", &[&words[..], &more].concat()).await else { return };
+        assert_eq!(report, format!("5 bytes\n{version} 200"), "{url} {option}");
     }
 }
 
 #[tokio::test]
 async fn an_upload_may_take_longer_than_any_silence() {
     let timeouts = ClientTimeouts { body: Duration::from_secs(2), ..ClientTimeouts::default() };
-    let place = Place::new(timeouts).await;
+    let fixture = Fixture::new(timeouts).await;
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("file");
     std::fs::write(&file, vec![7; 400_000]).expect("a file");
     let file = file.to_str().expect("a readable path");
-    let (port, rate) = (place.plain.port(), "100k");
+    let (port, rate) = (fixture.plain.port(), "100k");
     let (url, resolve) = (format!("http://a.test:{port}/"), format!("a.test:{port}:127.0.0.1"));
-    let words =
+    let message =
         ["-sS", "--noproxy", "*", "--resolve", &resolve, "--limit-rate", rate, "--upload-file", file, &url];
-    let Some(told) = output("curl", &words).await else { return };
-    assert_eq!(told, "400000 bytes\n");
+    let Some(report) = output("curl", &message).await else { return };
+    assert_eq!(report, "400000 bytes\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_requests_of_h2load_succeed() {
-    let place = Place::new(ClientTimeouts::default()).await;
-    let at = format!("127.0.0.1:{}", place.tls.port());
+    let fixture = Fixture::new(ClientTimeouts::default()).await;
+    let at = format!("127.0.0.1:{}", fixture.tls.port());
     let to = format!("--connect-to={at}");
     let words = ["-n", "20000", "-c", "10", "-m", "100", &to, "https://a.test/"];
-    let Some(told) = output("h2load", &words).await else { return };
-    assert!(told.contains("20000 succeeded, 0 failed") && told.contains("20000 2xx"), "{told}");
+    let Some(report) = output("h2load", &words).await else { return };
+    assert!(report.contains("20000 succeeded, 0 failed") && report.contains("20000 2xx"), "{report}");
 }

@@ -1,6 +1,6 @@
 //! Responses with trailers, as used by gRPC.
 
-use super::place::{Place, soon};
+use super::place::{Fixture, soon};
 use bytes::Bytes;
 use http::Request;
 use http_body_util::{BodyExt as _, Full};
@@ -9,8 +9,8 @@ use rswarm_gateway::ClientTimeouts;
 
 #[tokio::test]
 async fn a_client_of_grpc_gets_the_status_behind_the_answer() {
-    let place = Place::new(ClientTimeouts::default()).await;
-    let stream = TokioIo::new(place.connect().await);
+    let fixture = Fixture::new(ClientTimeouts::default()).await;
+    let stream = TokioIo::new(fixture.connect().await);
     let connected = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream);
     let (mut sender, connection) = soon(connected).await.expect("HTTP/2");
     tokio::spawn(connection);
@@ -19,10 +19,10 @@ async fn a_client_of_grpc_gets_the_status_behind_the_answer() {
         .header("te", "trailers")
         .body(Full::new(Bytes::from_static(b"\0\0\0\0\0")))
         .expect("a request");
-    let answer = soon(sender.send_request(request)).await.expect("an answer");
-    assert_eq!(answer.status(), 200);
-    let answer = soon(answer.into_body().collect()).await.expect("the whole answer");
-    let status = answer.trailers().and_then(|trailers| trailers.get("grpc-status")).cloned();
+    let response = soon(sender.send_request(request)).await.expect("an answer");
+    assert_eq!(response.status(), 200);
+    let response = soon(response.into_body().collect()).await.expect("the whole answer");
+    let status = response.trailers().and_then(|trailers| trailers.get("grpc-status")).cloned();
     assert_eq!(status.expect("a status"), "0");
-    assert_eq!(answer.to_bytes(), "5 bytes\n");
+    assert_eq!(response.to_bytes(), "5 bytes\n");
 }

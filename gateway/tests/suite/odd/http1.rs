@@ -1,11 +1,11 @@
 //! HTTP/1.1: request smuggling, unbounded headers and truncated responses.
 
-use super::place::{Place, exchange};
+use super::place::{Fixture, exchange};
 use rswarm_routes::GatewaySettings;
 
 #[tokio::test]
 async fn requests_with_two_meanings_reach_no_task() {
-    let place = Place::new(GatewaySettings::default()).await;
+    let fixture = Fixture::new(GatewaySettings::default()).await;
     let smuggled = "0\r\n\r\nGET /smuggled HTTP/1.1\r\nhost: a.test\r\n\r\n";
     for fields in [
         "content-length: 5\r\ntransfer-encoding: chunked",
@@ -20,61 +20,61 @@ async fn requests_with_two_meanings_reach_no_task() {
         "x-folded: 1\r\n transfer-encoding: chunked",
     ] {
         let request = format!("POST / HTTP/1.1\r\nhost: a.test\r\n{fields}\r\n\r\n{smuggled}");
-        let answer = exchange(place.connect().await, request.as_bytes()).await;
-        assert!(answer.starts_with("HTTP/1.1 400 "), "{fields}: {answer}");
-        assert_eq!(answer.matches("HTTP/1.1 ").count(), 1, "the connection ends: {fields}: {answer}");
+        let response = exchange(fixture.connect().await, request.as_bytes()).await;
+        assert!(response.starts_with("HTTP/1.1 400 "), "{fields}: {response}");
+        assert_eq!(response.matches("HTTP/1.1 ").count(), 1, "the connection ends: {fields}: {response}");
     }
-    assert_eq!(place.heads.get(), Vec::<String>::new());
+    assert_eq!(fixture.heads.get(), Vec::<String>::new());
 }
 
 #[tokio::test]
 async fn heads_without_end_reach_no_task() {
-    let place = Place::new(GatewaySettings::default()).await;
+    let fixture = Fixture::new(GatewaySettings::default()).await;
     let begin = "GET / HTTP/1.1\r\nhost: a.test\r\n";
     let many = format!("{begin}{}\r\n", "x: 1\r\n".repeat(200));
-    let answer = exchange(place.connect().await, many.as_bytes()).await;
-    assert!(answer.starts_with("HTTP/1.1 431 "), "{answer}");
+    let response = exchange(fixture.connect().await, many.as_bytes()).await;
+    assert!(response.starts_with("HTTP/1.1 431 "), "{response}");
     // The gateway does not read the rest of the request, so its response may be lost.
     let long = format!("{begin}x: {}", "1".repeat(10 << 20));
-    let answer = exchange(place.connect().await, long.as_bytes()).await;
-    assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 431 "), "{answer}");
-    assert_eq!(place.heads.get(), Vec::<String>::new());
+    let response = exchange(fixture.connect().await, long.as_bytes()).await;
+    assert!(response.is_empty() || response.starts_with("HTTP/1.1 431 "), "{response}");
+    assert_eq!(fixture.heads.get(), Vec::<String>::new());
 }
 
 #[tokio::test]
 async fn tasks_see_one_spelling_of_a_path() {
-    let place = Place::new(GatewaySettings::default()).await;
+    let fixture = Fixture::new(GatewaySettings::default()).await;
     for (path, seen) in
         [("//x/./y/../%7Ez", "/x/~z"), ("/a%2fb?c=%2f//", "/a%2Fb?c=%2f//"), ("/%2e%2e/x", "/x")]
     {
         let request = format!("GET {path} HTTP/1.1\r\nhost: a.test\r\nconnection: close\r\n\r\n");
-        let answer = exchange(place.connect().await, request.as_bytes()).await;
-        assert!(answer.contains(&format!("GET {seen} HTTP/1.1\r\n")), "{path}: {answer}");
+        let response = exchange(fixture.connect().await, request.as_bytes()).await;
+        assert!(response.contains(&format!("GET {seen} HTTP/1.1\r\n")), "{path}: {response}");
     }
 }
 
 #[tokio::test]
 async fn an_answer_that_is_cut_short_does_not_look_whole() {
-    let place = Place::new(GatewaySettings::default()).await;
-    let ask = async |path: &str| {
+    let fixture = Fixture::new(GatewaySettings::default()).await;
+    let query = async |path: &str| {
         let request = format!("GET {path} HTTP/1.1\r\nhost: a.test\r\nconnection: close\r\n\r\n");
-        exchange(place.connect().await, request.as_bytes()).await
+        exchange(fixture.connect().await, request.as_bytes()).await
     };
     // A close-delimited body is forwarded with chunked encoding, and ends with an empty chunk.
-    let whole = ask("/open").await;
+    let whole = query("/open").await;
     assert!(whole.contains("all of it") && whole.ends_with("0\r\n\r\n"), "{whole}");
-    let cut = ask("/cut").await;
+    let cut = query("/cut").await;
     let body = cut.split_once("\r\n\r\n").map_or("", |(_, body)| body);
     assert!(body.len() < 100 && !cut.contains("chunked"), "it would be whole with 100 bytes: {cut}");
 }
 
 #[tokio::test]
 async fn a_host_with_another_certificate_needs_another_connection() {
-    let place = Place::new(GatewaySettings::default()).await;
+    let fixture = Fixture::new(GatewaySettings::default()).await;
     for (host, status) in [("a.test", 200), ("B.test:443", 200), ("c.test", 421), ("nobody.test", 421)] {
         let request = format!("GET / HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
-        let stream = place.connect_tls("a.test", "http/1.1", b"").await;
-        let answer = exchange(stream, request.as_bytes()).await;
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{host}: {answer}");
+        let stream = fixture.connect_tls("a.test", "http/1.1", b"").await;
+        let response = exchange(stream, request.as_bytes()).await;
+        assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{host}: {response}");
     }
 }

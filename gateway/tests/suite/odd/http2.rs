@@ -1,6 +1,6 @@
 //! HTTP/2 at the frame level: floods and WebSockets.
 
-use super::place::{Place, exchange, soon};
+use super::place::{Fixture, exchange, soon};
 use rswarm_routes::GatewaySettings;
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
@@ -51,8 +51,8 @@ fn begin() -> Vec<u8> {
 }
 
 /// Sends `make(0)`, `make(1)` and so on until the gateway disconnects, and returns its GOAWAY error code.
-async fn flood(place: &Place, make: impl Fn(u32) -> Vec<u8>) -> Option<u32> {
-    let (mut read, mut write) = tokio::io::split(place.connect_tls("a.test", "h2", b"").await);
+async fn flood(fixture: &Fixture, make: impl Fn(u32) -> Vec<u8>) -> Option<u32> {
+    let (mut read, mut write) = tokio::io::split(fixture.connect_tls("a.test", "h2", b"").await);
     let sent = async {
         write.write_all(&begin()).await?;
         for number in 0..100_000 {
@@ -83,7 +83,7 @@ async fn flood(place: &Place, make: impl Fn(u32) -> Vec<u8>) -> Option<u32> {
 
 #[tokio::test]
 async fn a_client_that_floods_the_gateway_is_left_and_others_are_served() {
-    let place = Place::new(GatewaySettings::default()).await;
+    let fixture = Fixture::new(GatewaySettings::default()).await;
     // Rapid Reset: many requests in one write, each canceled immediately.
     let resets = |number: u32| {
         let pair = |at: u32| {
@@ -93,22 +93,22 @@ async fn a_client_that_floods_the_gateway_is_left_and_others_are_served() {
         };
         (0..100).flat_map(pair).collect()
     };
-    assert_eq!(flood(&place, resets).await, Some(ENHANCE_YOUR_CALM));
+    assert_eq!(flood(&fixture, resets).await, Some(ENHANCE_YOUR_CALM));
     // A CONTINUATION flood.
     let more = fields(&[("x", "1"); 1_000]);
     let head = |number: u32| match number {
         0 => frame(HEADERS, END_STREAM, 1, &request()),
         _ => frame(CONTINUATION, 0, 1, &more),
     };
-    assert_eq!(flood(&place, head).await, Some(ENHANCE_YOUR_CALM));
+    assert_eq!(flood(&fixture, head).await, Some(ENHANCE_YOUR_CALM));
     let request = b"GET / HTTP/1.1\r\nhost: a.test\r\nconnection: close\r\n\r\n";
-    assert!(exchange(place.connect().await, request).await.starts_with("HTTP/1.1 200 "));
+    assert!(exchange(fixture.connect().await, request).await.starts_with("HTTP/1.1 200 "));
 }
 
 #[tokio::test]
 async fn a_web_socket_is_a_stream_of_a_connection() {
-    let place = Place::new(GatewaySettings::default()).await;
-    let mut stream = place.connect_tls("a.test", "h2", b"").await;
+    let fixture = Fixture::new(GatewaySettings::default()).await;
+    let mut stream = fixture.connect_tls("a.test", "h2", b"").await;
     let wish = fields(&[
         (":method", "CONNECT"),
         (":protocol", "websocket"),
@@ -119,7 +119,7 @@ async fn a_web_socket_is_a_stream_of_a_connection() {
     ]);
     let wish = [begin(), frame(HEADERS, END_HEADERS, 1, &wish)].concat();
     stream.write_all(&wish).await.expect("it is sent");
-    let answer = async {
+    let response = async {
         loop {
             let frame = next(&mut stream).await.expect("a frame");
             if frame.stream == 1 {
@@ -127,10 +127,10 @@ async fn a_web_socket_is_a_stream_of_a_connection() {
             }
         }
     };
-    let answer = soon(answer).await;
+    let response = soon(response).await;
     // The first header is `:status: 200`.
-    assert_eq!((answer.kind, answer.payload.first()), (HEADERS, Some(&0x88)));
-    let head = place.heads.get().concat();
+    assert_eq!((response.kind, response.payload.first()), (HEADERS, Some(&0x88)));
+    let head = fixture.heads.get().concat();
     for line in
         ["GET /socket HTTP/1.1\r\n", "upgrade: websocket\r\n", "sec-websocket-key: ", "host: a.test\r\n"]
     {

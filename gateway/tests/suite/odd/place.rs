@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 const SOON: Duration = Duration::from_secs(20);
 
 /// A gateway for the hosts `a.test` and `b.test`, which share a certificate, and `c.test`, which has its own.
-pub struct Place {
+pub struct Fixture {
     plain: SocketAddr,
     tls: SocketAddr,
     roots: RootCertStore,
@@ -55,7 +55,7 @@ impl Write for Shared<Vec<u8>> {
     }
 }
 
-impl Drop for Place {
+impl Drop for Fixture {
     fn drop(&mut self) {
         self.closing.cancel();
     }
@@ -66,7 +66,7 @@ pub async fn soon<T>(what: impl Future<Output = T>) -> T {
     tokio::time::timeout(SOON, what).await.expect("in time")
 }
 
-impl Place {
+impl Fixture {
     pub async fn new(settings: GatewaySettings) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let port = listener.local_addr().expect("it has an address").port();
@@ -135,11 +135,11 @@ fn certificate(hosts: &[&str]) -> (Certificate, CertificateDer<'static>) {
 
 /// Sends bytes, and returns everything received until the connection is closed or reset.
 pub async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, bytes: &[u8]) -> String {
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // The gateway may have closed the connection already, but its response is still readable.
     let _ = soon(stream.write_all(bytes)).await;
-    let _ = soon(stream.read_to_end(&mut answer)).await;
-    String::from_utf8_lossy(&answer).into_owned()
+    let _ = soon(stream.read_to_end(&mut response)).await;
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 async fn run(listener: TcpListener, heads: Shared<Vec<String>>) {
@@ -152,7 +152,7 @@ async fn run(listener: TcpListener, heads: Shared<Vec<String>>) {
 async fn answer(mut stream: TcpStream, heads: Shared<Vec<String>>) {
     while let Some(head) = head(&mut stream).await {
         heads.change(|heads| heads.push(head.clone()));
-        let (answer, goes_on) = match head.split(' ').nth(1) {
+        let (response, goes_on) = match head.split(' ').nth(1) {
             Some("/cut") => ("HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\na part".to_owned(), false),
             Some("/open") => ("HTTP/1.1 200 OK\r\n\r\nall of it".to_owned(), false),
             Some("/socket") => (
@@ -162,10 +162,10 @@ async fn answer(mut stream: TcpStream, heads: Shared<Vec<String>>) {
             ),
             _ => (format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{head}", head.len()), true),
         };
-        if stream.write_all(answer.as_bytes()).await.is_err() || !goes_on {
+        if stream.write_all(response.as_bytes()).await.is_err() || !goes_on {
             return;
         }
-        if answer.starts_with("HTTP/1.1 101 ") {
+        if response.starts_with("HTTP/1.1 101 ") {
             let (mut read, mut write) = stream.split();
             let _ = tokio::io::copy(&mut read, &mut write).await;
             return;

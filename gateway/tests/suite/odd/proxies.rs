@@ -1,6 +1,6 @@
 //! Trusted proxies in front of the gateway, and their clients' addresses in the access log.
 
-use super::place::{Place, exchange, soon};
+use super::place::{Fixture, exchange, soon};
 use rswarm_routes::GatewaySettings;
 use std::time::Duration;
 
@@ -16,41 +16,41 @@ const REQUEST: &str = "GET /x?secret=1 HTTP/1.1\r\nhost: a.test\r\nuser-agent: \
 async fn only_a_trusted_proxy_names_another_client() {
     for (is_trusting, way, scheme) in [(false, "127.0.0.1", "http"), (true, "192.0.2.1, 127.0.0.1", "https")]
     {
-        let place = Place::new(trusting(is_trusting, false)).await;
-        let answer = exchange(place.connect().await, REQUEST.as_bytes()).await;
+        let fixture = Fixture::new(trusting(is_trusting, false)).await;
+        let response = exchange(fixture.connect().await, REQUEST.as_bytes()).await;
         for line in [format!("x-forwarded-for: {way}\r\n"), format!("x-forwarded-proto: {scheme}\r\n")] {
-            assert!(answer.contains(&line), "{line} in {answer}");
+            assert!(response.contains(&line), "{line} in {response}");
         }
     }
 }
 
 #[tokio::test]
 async fn the_proxy_protocol_names_the_client_before_http_and_tls() {
-    let place = Place::new(trusting(true, false)).await;
+    let fixture = Fixture::new(trusting(true, false)).await;
     let text = &b"PROXY TCP4 192.0.2.9 10.0.0.1 4000 80\r\n"[..];
     let request = "GET / HTTP/1.1\r\nhost: a.test\r\nconnection: close\r\n\r\n".as_bytes();
-    let answer = exchange(place.connect().await, &[text, request].concat()).await;
-    assert!(answer.contains("x-real-ip: 192.0.2.9\r\n"), "{answer}");
+    let response = exchange(fixture.connect().await, &[text, request].concat()).await;
+    assert!(response.contains("x-real-ip: 192.0.2.9\r\n"), "{response}");
     let binary = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xc0\0\x02\x08\x0a\0\0\x01\x0f\xa0\x01\xbb";
-    let answer = exchange(place.connect_tls("a.test", "http/1.1", binary).await, request).await;
-    assert!(answer.contains("x-real-ip: 192.0.2.8\r\n"), "{answer}");
-    let answer = exchange(place.connect().await, request).await;
-    assert!(answer.contains("x-real-ip: 127.0.0.1\r\n"), "a proxy need not use it: {answer}");
+    let response = exchange(fixture.connect_tls("a.test", "http/1.1", binary).await, request).await;
+    assert!(response.contains("x-real-ip: 192.0.2.8\r\n"), "{response}");
+    let response = exchange(fixture.connect().await, request).await;
+    assert!(response.contains("x-real-ip: 127.0.0.1\r\n"), "a proxy need not use it: {response}");
 
-    let place = Place::new(trusting(false, false)).await;
-    let answer = exchange(place.connect().await, &[text, request].concat()).await;
-    assert!(!answer.contains("192.0.2.9") && place.heads.get().is_empty(), "{answer}");
+    let fixture = Fixture::new(trusting(false, false)).await;
+    let response = exchange(fixture.connect().await, &[text, request].concat()).await;
+    assert!(!response.contains("192.0.2.9") && fixture.heads.get().is_empty(), "{response}");
 }
 
 #[tokio::test]
 async fn the_access_log_has_a_line_about_each_request() {
-    let place = Place::new(trusting(true, true)).await;
-    exchange(place.connect().await, REQUEST.as_bytes()).await;
-    exchange(place.connect().await, b"GET / HTTP/1.1\r\nhost: nobody.test\r\nconnection: close\r\n\r\n")
+    let fixture = Fixture::new(trusting(true, true)).await;
+    exchange(fixture.connect().await, REQUEST.as_bytes()).await;
+    exchange(fixture.connect().await, b"GET / HTTP/1.1\r\nhost: nobody.test\r\nconnection: close\r\n\r\n")
         .await;
     let lines = async {
         loop {
-            let log = String::from_utf8(place.log.get()).expect("a text");
+            let log = String::from_utf8(fixture.log.get()).expect("a text");
             if log.lines().count() == 2 && log.ends_with('\n') {
                 return log;
             }

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use super::{
-    Base, Chain, ChainKind, Elements, Family, Field, Hook, Pick, Refusal, Rule, Set, Statement, Table,
+    Base, Chain, ChainKind, Elements, Family, Field, Hook, Pick, RejectWith, Rule, Set, Statement, Table,
     Target, Value, Verdict,
 };
 use crate::device::netlink::{NLM_F_APPEND, NLM_F_CREATE, Writer};
@@ -560,16 +560,16 @@ fn write_dnat(w: &mut Writer, family: Family, target: &Target, maps: &mut impl I
     }
 }
 
-fn write_reject(w: &mut Writer, family: Family, refusal: Refusal) {
+fn write_reject(w: &mut Writer, family: Family, refusal: RejectWith) {
     // Reject types: 0 is family-specific ICMP, 1 is a TCP reset, and 2 is ICMPX, which has its own codes.
     let (kind, code) = match (refusal, family) {
-        (Refusal::TcpReset, _) => (1, 0),
-        (Refusal::PortUnreachable, Family::Ip) => (0, 3),
-        (Refusal::PortUnreachable, Family::Ip6) => (0, 4),
-        (Refusal::PortUnreachable, Family::Inet) => (2, 1),
-        (Refusal::Prohibited, Family::Ip) => (0, 13),
-        (Refusal::Prohibited, Family::Ip6) => (0, 1),
-        (Refusal::Prohibited, Family::Inet) => (2, 3),
+        (RejectWith::TcpReset, _) => (1, 0),
+        (RejectWith::PortUnreachable, Family::Ip) => (0, 3),
+        (RejectWith::PortUnreachable, Family::Ip6) => (0, 4),
+        (RejectWith::PortUnreachable, Family::Inet) => (2, 1),
+        (RejectWith::Prohibited, Family::Ip) => (0, 13),
+        (RejectWith::Prohibited, Family::Ip6) => (0, 1),
+        (RejectWith::Prohibited, Family::Inet) => (2, 3),
     };
     expression(w, "reject", |w| {
         w.number(1, kind);

@@ -233,7 +233,7 @@ pub enum Target {
 
 /// How a packet is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum RejectWith {
     /// A TCP reset; match the protocol first.
     TcpReset,
     /// ICMP "port unreachable".
@@ -270,7 +270,7 @@ pub enum Statement {
     /// Rewrites the destination to this namespace and the port.
     Redirect(u16),
     /// Rejects the packet with an error.
-    Reject(Refusal),
+    Reject(RejectWith),
     /// Marks the packet.
     SetMark(u32),
     /// Marks the connection.
@@ -402,9 +402,9 @@ impl fmt::Display for Statement {
             Self::Snat(address) => write!(f, "snat to {address}"),
             Self::Masquerade => f.write_str("masquerade"),
             Self::Redirect(port) => write!(f, "redirect to :{port}"),
-            Self::Reject(Refusal::TcpReset) => f.write_str("reject with tcp reset"),
-            Self::Reject(Refusal::PortUnreachable) => f.write_str("reject with icmp port-unreachable"),
-            Self::Reject(Refusal::Prohibited) => f.write_str("reject with icmp admin-prohibited"),
+            Self::Reject(RejectWith::TcpReset) => f.write_str("reject with tcp reset"),
+            Self::Reject(RejectWith::PortUnreachable) => f.write_str("reject with icmp port-unreachable"),
+            Self::Reject(RejectWith::Prohibited) => f.write_str("reject with icmp admin-prohibited"),
             Self::SetMark(mark) => write!(f, "meta mark set {mark:#x}"),
             Self::SetCtMark(mark) => write!(f, "ct mark set {mark:#x}"),
             Self::MarkFromCt => f.write_str("meta mark set ct mark"),

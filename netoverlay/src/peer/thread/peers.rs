@@ -210,9 +210,9 @@ impl Driver {
         self.feed(slot, Input::Received { on: handle, acknowledges }, now);
         let peer = &mut self.peers[slot];
         if acknowledges {
-            for asked in peer.ping_waiters.drain(..) {
+            for requested in peer.ping_waiters.drain(..) {
                 // The caller may have stopped waiting.
-                let _ = asked.send(());
+                let _ = requested.send(());
             }
         }
         if peer.waiting.is_empty() || peer.state.usable() != Some(handle) {

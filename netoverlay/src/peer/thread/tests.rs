@@ -15,7 +15,7 @@ use crate::{
     decide::forward::Reason,
     peer::Underlay,
     table::{Endpoint as Task, Network, Node as Known, Table},
-    testing::{Authority, Keys, SERVER_NAME},
+    testing::{Keys, SERVER_NAME, TestCa},
 };
 
 mod bulk;
@@ -70,7 +70,7 @@ fn number(packet: &[u8]) -> u64 {
 }
 
 /// The settings of a node on the loopback.
-pub(super) fn config(at: usize, authority: &Authority, reset_key: Option<[u8; 32]>) -> Config {
+pub(super) fn config(at: usize, authority: &TestCa, reset_key: Option<[u8; 32]>) -> Config {
     let Keys { server, client } = authority.keys(NAMES[at], super::super::provider());
     Config {
         node: NodeId::new(NAMES[at]),
@@ -99,7 +99,7 @@ struct Node {
 }
 
 impl Node {
-    fn new(at: usize, authority: &Authority) -> Self {
+    fn new(at: usize, authority: &TestCa) -> Self {
         let config = config(at, authority, Some([at as u8; 32]));
         let (events, event_receiver) = mpsc::unbounded_channel();
         let (accepted, accept) = mpsc::channel(1);
@@ -161,7 +161,7 @@ struct Pair {
 }
 
 impl Pair {
-    fn new(authority: &Authority) -> Self {
+    fn new(authority: &TestCa) -> Self {
         // On a single CPU, the loopback interface preserves the order of all packets.
         let mut here = CpuSet::new();
         here.set(sched_getcpu().unwrap()).unwrap();
@@ -280,7 +280,7 @@ impl Pair {
 
 #[test]
 fn a_connection_lasts_through_traffic_and_pauses_of_any_length() {
-    let mut pair = Pair::new(&Authority::new());
+    let mut pair = Pair::new(&TestCa::new());
     pair.until_sealed();
     assert!(pair.heard().iter().all(|events| matches!(events[..], [Event::Connected(_)])));
     let mut sealed = pair.opened();
@@ -316,7 +316,7 @@ fn a_connection_lasts_through_traffic_and_pauses_of_any_length() {
 
 #[test]
 fn a_key_is_followed_by_another_before_its_packets_run_out_and_after() {
-    let mut pair = Pair::new(&Authority::new());
+    let mut pair = Pair::new(&TestCa::new());
     pair.until_sealed();
     for skipped in [1 << 22, (1 << 22) + 4100, (1 << 23) - 3, (1 << 22) - 1] {
         let keys = pair.keys();
@@ -343,7 +343,7 @@ fn a_key_is_followed_by_another_before_its_packets_run_out_and_after() {
 
 #[test]
 fn packets_in_flight_while_a_connection_is_replaced_arrive_at_most_once() {
-    let mut pair = Pair::new(&Authority::new());
+    let mut pair = Pair::new(&TestCa::new());
     pair.until_sealed();
     for closes in [0, 1] {
         let mut arrived = vec![];
@@ -376,7 +376,7 @@ fn packets_in_flight_while_a_connection_is_replaced_arrive_at_most_once() {
 
 #[test]
 fn packets_to_a_restarted_node_are_sealed_again() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let mut pair = Pair::new(&authority);
     pair.until_sealed();
     for restarts in [1, 0] {
@@ -399,7 +399,7 @@ fn mark(pair: &mut Pair) -> mpsc::Receiver<bool> {
 
 #[test]
 fn a_barrier_comes_back_behind_all_earlier_packets_and_their_replies() {
-    let mut pair = Pair::new(&Authority::new());
+    let mut pair = Pair::new(&TestCa::new());
     // First by QUIC, then sealed.
     for count in [3, 60, 1, 200] {
         let sent: Vec<u64> = (0..count).map(|_| pair.send(0)).collect();
@@ -425,7 +425,7 @@ fn a_barrier_comes_back_behind_all_earlier_packets_and_their_replies() {
 
 #[test]
 fn a_barrier_waits_for_earlier_packets_but_not_forever_for_later_ones() {
-    let mut pair = Pair::new(&Authority::new());
+    let mut pair = Pair::new(&TestCa::new());
     pair.until_sealed();
     let mut back = mark(&mut pair);
     let mut turns = 0;
@@ -446,7 +446,7 @@ fn a_barrier_waits_for_earlier_packets_but_not_forever_for_later_ones() {
 
 #[test]
 fn a_barrier_to_a_node_without_a_connection_fails_at_once() {
-    let mut pair = Pair::new(&Authority::new());
+    let mut pair = Pair::new(&TestCa::new());
     let mut back = mark(&mut pair);
     let handle = pair.disconnect(0);
     assert_eq!(mark(&mut pair).try_recv(), Ok(false));
@@ -466,7 +466,7 @@ struct Earlier {
 }
 
 impl Earlier {
-    fn new(at: usize, authority: &Authority) -> Self {
+    fn new(at: usize, authority: &TestCa) -> Self {
         let keys = authority.keys(NAMES[at], super::super::provider());
         let (server, client) = tls::configs(&keys.server, &keys.client, ethernet()).unwrap();
         Self {
@@ -533,7 +533,7 @@ impl Earlier {
 #[test]
 fn a_node_of_a_version_without_sealed_packets_exchanges_them_by_quic() {
     for (here, there) in [(0, 1), (1, 0)] {
-        let authority = Authority::new();
+        let authority = TestCa::new();
         let (mut node, mut earlier) = (Node::new(here, &authority), Earlier::new(there, &authority));
         let mut now = Instant::now();
         let mut underlays = [node.listen(); 2];

@@ -20,7 +20,7 @@ async fn add_ipv6(links: &Links, addresses: impl Iterator<Item = u16>) {
 }
 
 /// A node that listens on the wildcard address, at a port of its own.
-fn start_on_wildcard(authority: &Arc<Authority>, number: u8, ingress: IpAddr, sockets: Sockets) -> Machine {
+fn start_on_wildcard(authority: &Arc<TestCa>, number: u8, ingress: IpAddr, sockets: Sockets) -> Machine {
     let pins = Arc::new(Pins(tempfile::tempdir().unwrap()));
     Machine::start_with(authority, number, pins, |config| {
         config.mesh.listen = (ANY, 2377 + u16::from(number)).into();
@@ -48,7 +48,7 @@ fn nodes_with_ipv4_and_ipv6_addresses_form_one_overlay() {
         for (number, address) in [ipv6(1), underlay(1).into(), ipv6(2)].into_iter().enumerate() {
             table.nodes[number].underlay = (address, 2377 + number as u16).into();
         }
-        let authority = Arc::new(Authority::new());
+        let authority = Arc::new(TestCa::new());
         let (mut machines, mut containers) = (vec![], vec![]);
         for number in 0..3 {
             let machine = start_on_wildcard(&authority, number, ANY, Sockets::new());
@@ -74,7 +74,7 @@ fn published_ports_serve_both_families_also_with_an_inherited_ipv4_socket() {
         inherited.set_nonblocking(true).unwrap();
         let mut waiting = connect(CLIENT.into(), (underlay(0), PORT).into());
         let sockets = [(format!("0.0.0.0:{PORT}/tcp"), OwnedFd::from(inherited))].into();
-        let machine = start_on_wildcard(&Arc::new(Authority::new()), 0, ANY, sockets);
+        let machine = start_on_wildcard(&Arc::new(TestCa::new()), 0, ANY, sockets);
         let mut table = table(1);
         let ports = std::mem::take(&mut table.ports);
         let container = machine.join(&table).await;
@@ -123,7 +123,7 @@ fn published_ports_serve_both_families_also_with_an_inherited_ipv4_socket() {
 fn a_host_with_ipv6_disabled_serves_ipv4_without_a_problem() {
     on_a_host(|links| async move {
         links.netns().set_sysctls(&[("net/ipv6/conf/all/disable_ipv6", "1")]).unwrap();
-        let machine = start_on_wildcard(&Arc::new(Authority::new()), 0, ANY, Sockets::new());
+        let machine = start_on_wildcard(&Arc::new(TestCa::new()), 0, ANY, Sockets::new());
         serve(&machine.join(&table(1)).await, "zero");
         eventually("the port is served", async || visit(0, 100).await.is_ok()).await;
         assert_eq!(machine.overlay.problems().await, []);
@@ -145,7 +145,7 @@ fn a_node_behind_nat_takes_the_mtu_of_its_default_route() {
 #[test]
 fn a_container_whose_first_network_is_internal_has_egress_and_published_ports() {
     on_a_host(|_| async {
-        let machine = Machine::start(&Arc::new(Authority::new()), 2);
+        let machine = Machine::start(&Arc::new(TestCa::new()), 2);
         let (mut table, open) = (table(3), NetworkId::new(0x51).unwrap());
         table.networks[0].internal = true;
         table.networks.push(Network::new(open, [10, 51, 0, 0], 24));

@@ -83,7 +83,7 @@ fn reaches(from: &Netns, to: Ipv4Addr, port: u16) -> bool {
 
 /// The node that has an uplink, with its container.
 async fn node() -> (Machine, Netns) {
-    let machine = Machine::start(&Arc::new(Authority::new()), 2);
+    let machine = Machine::start(&Arc::new(TestCa::new()), 2);
     let mut table = table(3);
     table.nodes.drain(..2);
     table.endpoints.drain(..2);
@@ -315,7 +315,7 @@ fn a_port_in_use_and_a_peer_behind_the_firewall_are_problems_with_stable_texts()
     with_firewall_tools(|_| async {
         let taken = TcpListener::bind((underlay(0), PORT)).unwrap();
         sh(&format!("iptables-nft -A INPUT -d {} -p udp -j DROP", underlay(0)));
-        let authority = Arc::new(Authority::new());
+        let authority = Arc::new(TestCa::new());
         let machines = vec![Machine::start(&authority, 0), Machine::start(&authority, 1)];
         apply_everywhere(&machines, &table(2)).await;
         let problems = async || machines[0].overlay.problems().await;

@@ -27,7 +27,7 @@ fn routed(generation: u64) -> Table {
 
 /// Two machines that are connected, the second with its container.
 async fn machines() -> (Machine, Machine, Netns) {
-    let authority = Arc::new(Authority::new());
+    let authority = Arc::new(TestCa::new());
     let (near, far) = (Machine::start(&authority, 0), Machine::start(&authority, 1));
     near.overlay.apply(routed(1)).await.unwrap();
     let container = far.join(&routed(1)).await;

@@ -88,13 +88,13 @@ fn no_client_is_refused_while_a_stopping_daemon_is_replaced() {
 
         // The other node has no other task for its clients.
         let between = [0, 1].map(knock);
-        let asked = ask(&containers[0], &question("web.", RecordType::A));
+        let requested = ask(&containers[0], &question("web.", RecordType::A));
         let zero = Machine::start_in(&zero.authority, 0, zero.directory.clone(), sockets);
         zero.join(&table).await;
         for mut stream in between {
             tokio::task::spawn_blocking(move || greeting(&mut stream).unwrap()).await.unwrap();
         }
-        assert!(asked.recv(&mut [0; 512]).unwrap() > 12, "more than the header of an answer");
+        assert!(requested.recv(&mut [0; 512]).unwrap() > 12, "more than the header of an answer");
         machines.push(zero);
         purge(machines).await;
     });
@@ -294,7 +294,7 @@ fn endpoints_that_change_all_the_time_leave_no_stale_backend_and_nothing_else() 
             }
         });
         // The sender does not wait for the overlay, so tables sent in the meantime are coalesced.
-        let (tell, mut told) = tokio::sync::watch::channel(table(2));
+        let (tell, mut output) = tokio::sync::watch::channel(table(2));
         let teller = tokio::spawn({
             let served = served.clone();
             async move {
@@ -322,8 +322,8 @@ fn endpoints_that_change_all_the_time_leave_no_stale_backend_and_nothing_else() 
             }
         });
         let (mut applied, mut slowest) = (0, Duration::ZERO);
-        while told.changed().await.is_ok() {
-            let next = told.borrow_and_update().clone();
+        while output.changed().await.is_ok() {
+            let next = output.borrow_and_update().clone();
             let begun = Instant::now();
             machines[0].overlay.apply(next).await.unwrap();
             (applied, slowest) = (applied + 1, slowest.max(begun.elapsed()));

@@ -19,7 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::testing::{Authority, SERVER_NAME, eventually};
+use crate::testing::{SERVER_NAME, TestCa, eventually};
 use hickory_proto::{
     op::{Message, Query, ResponseCode},
     rr::{Name, RecordType},
@@ -130,7 +130,7 @@ struct Machine {
     number: u8,
     overlay: Overlay,
     events: mpsc::UnboundedReceiver<Event>,
-    authority: Arc<Authority>,
+    authority: Arc<TestCa>,
     directory: Arc<Pins>,
 }
 
@@ -153,16 +153,16 @@ impl Drop for Pins {
 }
 
 impl Machine {
-    fn start(authority: &Arc<Authority>, number: u8) -> Self {
+    fn start(authority: &Arc<TestCa>, number: u8) -> Self {
         Self::start_in(authority, number, Arc::new(Pins(tempfile::tempdir().unwrap())), Sockets::new())
     }
 
-    fn start_in(authority: &Arc<Authority>, number: u8, directory: Arc<Pins>, sockets: Sockets) -> Self {
+    fn start_in(authority: &Arc<TestCa>, number: u8, directory: Arc<Pins>, sockets: Sockets) -> Self {
         Self::start_with(authority, number, directory, |config| config.sockets = sockets)
     }
 
     fn start_with(
-        authority: &Arc<Authority>,
+        authority: &Arc<TestCa>,
         number: u8,
         directory: Arc<Pins>,
         adjust: impl FnOnce(&mut Config),
@@ -237,7 +237,7 @@ async fn cluster(nodes: u8) -> (Vec<Machine>, Vec<Netns>) {
 }
 
 async fn cluster_by(table: &Table, nodes: u8) -> (Vec<Machine>, Vec<Netns>) {
-    let authority = Arc::new(Authority::new());
+    let authority = Arc::new(TestCa::new());
     let machines: Vec<_> = (0..nodes).map(|number| Machine::start(&authority, number)).collect();
     let mut containers = vec![];
     for machine in &machines {
@@ -410,15 +410,15 @@ fn containers_reach_each_other_by_address_name_and_virtual_address() {
 fn a_container_in_two_networks_has_the_names_of_both_and_a_way_out() {
     on_a_host(|_| async {
         // The third node has an uplink.
-        let machine = Machine::start(&Arc::new(Authority::new()), 2);
+        let machine = Machine::start(&Arc::new(TestCa::new()), 2);
         let mut table = table(3);
         let other = NetworkId::new(0x51).unwrap();
         table.networks.push(Network::new(other, [10, 51, 0, 0], 24));
         let aliases = vec!["store".into()];
         table.services.push(Service { aliases, ..Service::new(other, "db", [10, 51, 0, 100]) });
         let attach = Attach { sandbox: "c".into(), networks: vec![(net(), task(2))], upstreams: Vec::new() };
-        let refused = machine.overlay.attach(attach).await;
-        assert!(refused.is_err_and(|error| {
+        let rejected = machine.overlay.attach(attach).await;
+        assert!(rejected.is_err_and(|error| {
             error.to_string().contains("network 000050 is not in this node's overlay table")
         }));
         machine.overlay.apply(table).await.unwrap();
@@ -554,7 +554,7 @@ fn each_end_enforces_the_policy_whatever_table_the_other_has() {
         serve(&containers[0], "zero");
         serve(&containers[1], "one");
         // The task of node 0 belongs to the service web, that of node 1 to db, which accepts no connections.
-        let told = |generation, allowed: Option<Vec<Allow>>| {
+        let output = |generation, allowed: Option<Vec<Allow>>| {
             let mut table = table(2);
             table.generation = generation;
             for (endpoint, service) in table.endpoints.iter_mut().zip(["web", "db"]) {
@@ -568,7 +568,7 @@ fn each_end_enforces_the_policy_whatever_table_the_other_has() {
             table
         };
         let vip = Ipv4Addr::new(10, 50, 0, 101);
-        let refused = |to| {
+        let rejected = |to| {
             let error = dial(&containers[0], to).expect_err("it is refused");
             assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
         };
@@ -576,15 +576,15 @@ fn each_end_enforces_the_policy_whatever_table_the_other_has() {
             machines[0].overlay.apply(zero).await.unwrap();
             machines[1].overlay.apply(one).await.unwrap();
         };
-        apply(told(2, None), told(2, None)).await;
+        apply(output(2, None), output(2, None)).await;
         let mut open = dial(&containers[0], vip).unwrap();
         greeting(&mut open).unwrap();
         for (generation, first, second) in
             [(3, Some(vec![]), None), (4, None, Some(vec![])), (5, Some(vec![]), Some(vec![]))]
         {
-            apply(told(generation, first), told(generation, second)).await;
-            refused(vip);
-            refused(task(1));
+            apply(output(generation, first), output(generation, second)).await;
+            rejected(vip);
+            rejected(task(1));
             // Published ports are open to all, and so is the other direction.
             assert!(visit(0, 1000).await.is_ok());
             assert!(greeting(&mut dial(&containers[1], VIP).unwrap()).unwrap().starts_with("zero"));
@@ -592,7 +592,7 @@ fn each_end_enforces_the_policy_whatever_table_the_other_has() {
         open.write_all(b"x").unwrap();
         assert_eq!(open.read(&mut [0]).unwrap_err().kind(), io::ErrorKind::ConnectionReset);
         let web = vec![Allow { service: "web".into(), port: Some((Protocol::Tcp, 80)) }];
-        apply(told(6, Some(web.clone())), told(6, Some(web))).await;
+        apply(output(6, Some(web.clone())), output(6, Some(web))).await;
         let mut stream = dial(&containers[0], vip).unwrap();
         assert!(greeting(&mut stream).unwrap().starts_with("one"));
         echo(&mut stream, 100_000);

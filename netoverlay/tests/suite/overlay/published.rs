@@ -235,14 +235,14 @@ fn a_client_by_udp_stays_with_its_task_and_moves_at_once_when_that_leaves() {
         let (machines, containers, mut stays) = udp_affinity().await;
         // Through the published port, on every node and from several source ports.
         let clients: Vec<UdpSocket> = (0..6).map(|at| udp_client(at % 3)).collect();
-        let ask = |clients: Vec<UdpSocket>| async {
-            let asked = move || {
+        let request = |clients: Vec<UdpSocket>| async {
+            let requested = move || {
                 let answers: Vec<_> = clients.iter().map(answering_task).collect();
                 (clients, answers)
             };
-            tokio::task::spawn_blocking(asked).await.unwrap()
+            tokio::task::spawn_blocking(requested).await.unwrap()
         };
-        let (clients, answers) = ask(clients).await;
+        let (clients, answers) = request(clients).await;
         let first = answers[0].0.clone();
         assert!(answers.iter().all(|(who, _)| *who == first), "{answers:?}");
         // Through the virtual IP, from several source ports of one container.
@@ -253,7 +253,7 @@ fn a_client_by_udp_stays_with_its_task_and_moves_at_once_when_that_leaves() {
                 socket
             })
             .collect();
-        let (callers, answers) = ask(callers).await;
+        let (callers, answers) = request(callers).await;
         let kept = answers[0].0.clone();
         assert!(answers.iter().all(|(who, _)| *who == kept), "{answers:?}");
 
@@ -264,14 +264,14 @@ fn a_client_by_udp_stays_with_its_task_and_moves_at_once_when_that_leaves() {
         stays.services[0].backends.retain(|address| !leaves(&kept, *address));
         stays.services[0].draining = vec![task(kept.parse().unwrap())];
         apply_everywhere(&machines, &stays).await;
-        let (_clients, answers) = ask(clients).await;
+        let (_clients, answers) = request(clients).await;
         let second = answers[0].0.clone();
         assert_ne!(second, first);
         assert!(
             answers.iter().all(|(who, took)| *who == second && *took < Duration::from_secs(1)),
             "{answers:?}"
         );
-        let (_callers, answers) = ask(callers).await;
+        let (_callers, answers) = request(callers).await;
         assert_ne!(answers[0].0, kept);
         assert!(
             answers.iter().all(|(who, took)| *who == answers[0].0 && *took < Duration::from_secs(1)),

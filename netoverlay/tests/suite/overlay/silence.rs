@@ -78,14 +78,14 @@ fn a_conversation_outlives_a_silence_and_ends_when_the_managers_give_the_node_up
             } else {
                 links.ensure_address("lo", underlay(1).into(), 32).await.unwrap();
             }
-            let (answer, back) =
+            let (response, back) =
                 tokio::task::spawn_blocking(move || (greeting(&mut stream), stream)).await.unwrap();
             stream = back;
             if is_given_up {
-                let why = answer.expect_err("a node that is gone does not answer").kind();
+                let why = response.expect_err("a node that is gone does not answer").kind();
                 assert_eq!(why, io::ErrorKind::ConnectionReset, "and the client hears of it");
             } else {
-                assert_eq!(answer.unwrap(), "asked in the silence");
+                assert_eq!(response.unwrap(), "asked in the silence");
             }
         }
         links.ensure_address("lo", underlay(1).into(), 32).await.unwrap();

@@ -103,7 +103,7 @@ mod tests {
             eprintln!("skipped: network namespaces need root");
             return;
         }
-        let (accept, asked) = mpsc::channel::<()>();
+        let (accept, requested) = mpsc::channel::<()>();
         let (ready, thread) = tokio::sync::oneshot::channel();
         let program = std::thread::spawn(move || {
             unshare(CloneFlags::CLONE_NEWNET).unwrap();
@@ -115,9 +115,9 @@ mod tests {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
             let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
             ready.send(nix::unistd::gettid().as_raw()).unwrap();
-            asked.recv().unwrap();
+            requested.recv().unwrap();
             let (server, _) = listener.accept().unwrap();
-            asked.recv().unwrap();
+            requested.recv().unwrap();
             drop((client, server));
         });
         let thread = thread.await.unwrap();

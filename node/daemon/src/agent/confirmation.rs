@@ -69,7 +69,7 @@ mod tests {
     use futures_util::FutureExt as _;
     use rswarm_control::endpoints::Table;
     use rswarm_control::ids::NodeId;
-    use rswarm_control::model::ChallengeAnswer;
+    use rswarm_control::model::ChallengeResponse;
     use rswarm_netoverlay::{Error, table as overlay};
     use rswarm_proto::v1 as pb;
     use rswarm_proto::v1::from_node::What as Up;
@@ -93,12 +93,12 @@ mod tests {
         (Tables::new(NodeId(1), my_addr, "table.pb".into(), outbox.clone(), teller), outbox, listener)
     }
 
-    fn answers(token: &str) -> Vec<ChallengeAnswer> {
-        vec![ChallengeAnswer { host: "a.test".into(), token: token.into(), ..ChallengeAnswer::default() }]
+    fn challenge_responses(token: &str) -> Vec<ChallengeResponse> {
+        vec![ChallengeResponse { host: "a.test".into(), token: token.into(), ..ChallengeResponse::default() }]
     }
 
     async fn apply_pending(tables: &mut Tables, generation: u64, token: &str) {
-        let table = Table { answers: answers(token), ..Table::default() };
+        let table = Table { challenge_responses: challenge_responses(token), ..Table::default() };
         tables.table(pb::Table { generation, ..(&table).into() });
         tables.apply_pending(&Fake).await;
     }
@@ -109,7 +109,7 @@ mod tests {
         apply_pending(&mut tables, 3, "t").await;
         assert_eq!(outbox.take(), [], "the authority would look too early");
         assert!(tables.confirmable().now_or_never().is_none());
-        listener.follows(Arc::new(Routes { answers: answers("t"), ..Routes::default() }));
+        listener.follows(Arc::new(Routes { challenge_responses: challenge_responses("t"), ..Routes::default() }));
         tables.confirmable().now_or_never().expect("the gateway has the answers");
         tables.confirm();
         assert_eq!(outbox.take(), [Up::Taken(3)]);

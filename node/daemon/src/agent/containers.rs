@@ -131,10 +131,10 @@ mod tests {
         let labels = [(task_runner::NAME_LABEL, "web.1"), (task_runner::CREATED_LABEL, "3")];
         let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         let container = Container { id: "00000000000t1".into(), labels, state: State::Exited(exit) };
-        let told = describe(container, false);
-        assert_eq!((told.name.as_str(), told.created_at_ms), ("web.1", 3));
-        assert_eq!((told.started_at_ns, told.finished_at_ns), (5, 9));
-        assert_eq!((told.state(), told.exit_code), (pb::container::State::Exited, 137));
-        assert!(told.oom_killed);
+        let report = describe(container, false);
+        assert_eq!((report.name.as_str(), report.created_at_ms), ("web.1", 3));
+        assert_eq!((report.started_at_ns, report.finished_at_ns), (5, 9));
+        assert_eq!((report.state(), report.exit_code), (pb::container::State::Exited, 137));
+        assert!(report.oom_killed);
     }
 }

@@ -19,7 +19,7 @@ impl TaskRunner {
     /// # Errors
     /// If a payload has not been received. The message names the file.
     pub(super) fn payloads_of(&self, task: &AssignedTask) -> Result<OpenPayloads> {
-        let files = task.spec.containers.iter().flat_map(|container| container.profile.files());
+        let files = task.spec.containers.iter().flat_map(|container| container.options.files());
         self.payloads.open(files.map(|(kind, file)| (file.payload, format!("{kind} {}", file.name))))
     }
 
@@ -32,7 +32,7 @@ impl TaskRunner {
         let placeholders = Placeholders::new(task, &self.node, &machine);
         let mut all = Vec::new();
         for spec in &task.spec.containers {
-            for (kind, file) in spec.profile.files() {
+            for (kind, file) in spec.options.files() {
                 let made = make(payloads, spec, (kind, file), &placeholders);
                 all.push(made.with_context(|| format!("cannot prepare {kind} {} for the task", file.name))?);
             }
@@ -106,8 +106,8 @@ fn value(
             let variable = variables.find(|variable| variable.name == argument);
             return Ok(variable.map_or_else(String::new, |variable| placeholders.fill(&variable.value)));
         }
-        "secret" => (ContentKind::Secret, &spec.profile.secrets),
-        "config" => (ContentKind::Config, &spec.profile.configs),
+        "secret" => (ContentKind::Secret, &spec.options.secrets),
+        "config" => (ContentKind::Config, &spec.options.configs),
         _ => bail!("unknown template function `{function}`"),
     };
     let is_meant = |file: &&ContentFile| file.display_target() == argument || file.path(kind) == argument;

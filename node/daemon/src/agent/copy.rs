@@ -33,7 +33,7 @@ pub async fn serve(
     executor: Arc<Executor>,
     volumes: Arc<Volumes>,
     id: String,
-    options: pb::CopyDoor,
+    options: pb::CopyStream,
     input: Streaming<pb::EnterInput>,
     sink: Sink,
 ) {
@@ -70,7 +70,7 @@ pub async fn serve(
         Ok(()) => Output::ExitCode(0),
         Err(error) => {
             let reason = rswarm_containers::image::describe_error(&error);
-            Output::Failed(pb::EnterFailed { code: 1, words: reason })
+            Output::Failed(pb::EnterFailed { code: 1, message: reason })
         }
     };
     send_output(&sink, last).await;
@@ -110,7 +110,7 @@ fn remote(bound: Vec<BindMount>, container: &str, path: &Path) -> BTreeSet<Strin
     bound.into_iter().filter(is_near).filter_map(name).collect()
 }
 
-async fn out(root: Root, path: PathBuf, options: pb::CopyDoor, sink: &Sink) -> io::Result<()> {
+async fn out(root: Root, path: PathBuf, options: pb::CopyStream, sink: &Sink) -> io::Result<()> {
     let writer = ClientWriter(sink.clone());
     let work = move || {
         let buffered = io::BufWriter::with_capacity(CHUNK_BYTES, writer);
@@ -125,7 +125,7 @@ async fn out(root: Root, path: PathBuf, options: pb::CopyDoor, sink: &Sink) -> i
 async fn into(
     root: Root,
     path: PathBuf,
-    options: pb::CopyDoor,
+    options: pb::CopyStream,
     mut input: Streaming<pb::EnterInput>,
 ) -> io::Result<()> {
     let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);

@@ -27,12 +27,12 @@ pub enum DeltaError {
 
 impl DirectoryReplica {
     /// Applies a delta.
-    pub fn follow(&mut self, delta: &pb::TableNews) -> Result<(), DeltaError> {
+    pub fn follow(&mut self, delta: &pb::TableUpdate) -> Result<(), DeltaError> {
         let had = self.generation;
         if delta.follows != 0 && delta.follows != had {
             return Err(DeltaError::Missed { had });
         }
-        let chunks = convert::pieces(delta).map_err(|error| DeltaError::Unreadable { had, error })?;
+        let chunks = convert::chunks(delta).map_err(|error| DeltaError::Unreadable { had, error })?;
         if delta.follows == 0 {
             self.directory = Directory::default();
         }
@@ -61,7 +61,7 @@ impl DirectoryReplica {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rswarm_control::endpoints::{NodeEntry, NodesNews, PartDelta, SectionNews, TrafficState};
+    use rswarm_control::endpoints::{NodeEntry, NodesDelta, PartDelta, SectionDelta, TrafficState};
     use rswarm_control::model::NodeStatus;
 
     fn nodes(number: u64, whole: bool) -> PartDelta {
@@ -73,49 +73,49 @@ mod tests {
             without_http: false,
             hostname: Default::default(),
         };
-        PartDelta::Nodes(NodesNews { whole, places: vec![(number, place)], gone: vec![] })
+        PartDelta::Nodes(NodesDelta { whole, places: vec![(number, place)], gone: vec![] })
     }
 
-    fn news(follows: u64, generation: u64, chunks: &[PartDelta]) -> pb::TableNews {
+    fn update(follows: u64, generation: u64, chunks: &[PartDelta]) -> pb::TableUpdate {
         let parts = chunks.iter().map(convert::part).collect();
-        pb::TableNews { follows, generation, parts, left: vec![] }
+        pb::TableUpdate { follows, generation, parts, left: vec![] }
     }
 
     #[test]
     fn editions_are_applied_in_order_and_a_whole_directory_at_any_time() {
         let mut follower = DirectoryReplica::default();
-        assert_eq!(follower.follow(&news(3, 4, &[])), Err(DeltaError::Missed { had: 0 }));
-        assert_eq!(follower.follow(&news(0, 3, &[nodes(1, true)])), Ok(()));
-        assert_eq!(follower.follow(&news(3, 5, &[nodes(2, false)])), Ok(()));
+        assert_eq!(follower.follow(&update(3, 4, &[])), Err(DeltaError::Missed { had: 0 }));
+        assert_eq!(follower.follow(&update(0, 3, &[nodes(1, true)])), Ok(()));
+        assert_eq!(follower.follow(&update(3, 5, &[nodes(2, false)])), Ok(()));
         assert_eq!(follower.directory.nodes.len(), 2);
         // A delta was lost, so later ones cannot be applied either until the full directory arrives.
-        assert_eq!(follower.follow(&news(7, 9, &[nodes(3, false)])), Err(DeltaError::Missed { had: 5 }));
-        assert_eq!(follower.follow(&news(3, 5, &[nodes(3, false)])), Err(DeltaError::Missed { had: 5 }));
+        assert_eq!(follower.follow(&update(7, 9, &[nodes(3, false)])), Err(DeltaError::Missed { had: 5 }));
+        assert_eq!(follower.follow(&update(3, 5, &[nodes(3, false)])), Err(DeltaError::Missed { had: 5 }));
         assert_eq!(follower.directory.nodes.len(), 2);
-        assert_eq!(follower.follow(&news(0, 9, &[nodes(3, true)])), Ok(()));
+        assert_eq!(follower.follow(&update(0, 9, &[nodes(3, true)])), Ok(()));
         assert_eq!(follower.directory.nodes.keys().collect::<Vec<_>>(), [&3]);
-        assert_eq!(follower.follow(&news(9, 10, &[])), Ok(()));
+        assert_eq!(follower.follow(&update(9, 10, &[])), Ok(()));
     }
 
     #[test]
     fn after_an_edition_about_unknown_endpoints_all_are_refused_until_the_whole_comes() {
         let mut follower = DirectoryReplica::default();
-        assert_eq!(follower.follow(&news(0, 3, &[nodes(1, true)])), Ok(()));
+        assert_eq!(follower.follow(&update(0, 3, &[nodes(1, true)])), Ok(()));
         let turned = vec![((4096, [10, 0, 0, 2].into()), TrafficState::Serving)];
-        let unknown = PartDelta::Section(Part::Published, SectionNews { turned, ..SectionNews::default() });
+        let unknown = PartDelta::Section(Part::Published, SectionDelta { turned, ..SectionDelta::default() });
         assert!(follower.is_consistent());
-        assert_eq!(follower.follow(&news(3, 4, &[unknown])), Err(DeltaError::Missed { had: 3 }));
+        assert_eq!(follower.follow(&update(3, 4, &[unknown])), Err(DeltaError::Missed { had: 3 }));
         assert!(!follower.is_consistent());
-        assert_eq!(follower.follow(&news(3, 4, &[])), Err(DeltaError::Missed { had: 0 }));
-        assert_eq!(follower.follow(&news(0, 5, &[nodes(1, true)])), Ok(()));
+        assert_eq!(follower.follow(&update(3, 4, &[])), Err(DeltaError::Missed { had: 0 }));
+        assert_eq!(follower.follow(&update(0, 5, &[nodes(1, true)])), Ok(()));
     }
 
     #[test]
     fn noise_is_refused_and_changes_nothing() {
         let mut follower = DirectoryReplica::default();
-        assert_eq!(follower.follow(&news(0, 3, &[nodes(1, true)])), Ok(()));
-        let noise = pb::TableNews { parts: vec![vec![0xff; 9].into()], ..news(3, 4, &[]) };
+        assert_eq!(follower.follow(&update(0, 3, &[nodes(1, true)])), Ok(()));
+        let noise = pb::TableUpdate { parts: vec![vec![0xff; 9].into()], ..update(3, 4, &[]) };
         assert!(matches!(follower.follow(&noise), Err(DeltaError::Unreadable { had: 3, .. })));
-        assert_eq!(follower.follow(&news(3, 4, &[])), Ok(()));
+        assert_eq!(follower.follow(&update(3, 4, &[])), Ok(()));
     }
 }

@@ -34,7 +34,7 @@ pub async fn exec(
     executor: Arc<Executor>,
     activity: Arc<crate::activity::Activity>,
     id: String,
-    options: pb::ExecDoor,
+    options: pb::ExecStream,
     input: Streaming<pb::EnterInput>,
     sink: Sink,
 ) {
@@ -43,7 +43,7 @@ pub async fn exec(
     let (execution, streams) = match begin(&executor, &id, options).await {
         Ok(begun) => begun,
         Err(Error::Start { code, message }) => {
-            send_output(&sink, Output::Failed(pb::EnterFailed { code, words: message })).await;
+            send_output(&sink, Output::Failed(pb::EnterFailed { code, message: message })).await;
             return;
         }
         Err(error) => {
@@ -52,7 +52,7 @@ pub async fn exec(
         }
     };
     activity.container(&executor, &id, &format!("exec_start: {command}"), &[]);
-    if !send_output(&sink, Output::Room(WINDOW_BYTES as u64)).await
+    if !send_output(&sink, Output::Credit(WINDOW_BYTES as u64)).await
         || !send_output(&sink, Output::Opened(true)).await
         || detach
     {
@@ -74,7 +74,7 @@ struct Streams {
     terminal: Option<Arc<Terminal>>,
 }
 
-async fn begin(executor: &Executor, id: &str, options: pb::ExecDoor) -> Result<(Execution, Streams), Error> {
+async fn begin(executor: &Executor, id: &str, options: pb::ExecStream) -> Result<(Execution, Streams), Error> {
     let failed = |error| Error::Io { what: "cannot create the standard streams for exec".into(), error };
     let side = |size: u32| u16::try_from(size).unwrap_or(u16::MAX);
     let tty = options.tty.map(|size| WindowSize { rows: side(size.rows), columns: side(size.columns) });
@@ -124,7 +124,7 @@ const UNREAD_BYTES_MAX: usize = 1 << 20;
 pub async fn attach(
     executor: Arc<Executor>,
     id: String,
-    options: pb::AttachDoor,
+    options: pb::AttachStream,
     input: Streaming<pb::EnterInput>,
     sink: Sink,
 ) {
@@ -167,7 +167,7 @@ pub async fn attach(
     };
     let (tty, stdin) = (streams.terminal.is_some(), streams.stdin.is_some());
     let output = Output::Streams(pb::TaskStreams { tty, stdin: options.stdin && (tty || stdin) });
-    for output in [output, Output::Room(WINDOW_BYTES as u64), Output::Opened(true)] {
+    for output in [output, Output::Credit(WINDOW_BYTES as u64), Output::Opened(true)] {
         if !send_output(&sink, output).await {
             return;
         }
@@ -201,7 +201,7 @@ pub async fn attach(
         Ok(AttachEnd::Lagging) => {
             let reason = "detached: the task produces output faster than this connection can receive it; \
                          use `rswarm logs -f` to see all output";
-            send_output(&sink, Output::Failed(pb::EnterFailed { code: 125, words: reason.into() })).await;
+            send_output(&sink, Output::Failed(pb::EnterFailed { code: 125, message: reason.into() })).await;
         }
         Err(error) => {
             let _ = sink.send(Err(Status::unavailable(error.to_string()))).await;
@@ -269,7 +269,7 @@ async fn relay(
 pub async fn forward(
     executor: Arc<Executor>,
     id: String,
-    options: pb::ForwardDoor,
+    options: pb::ForwardStream,
     mut input: Streaming<pb::EnterInput>,
     sink: Sink,
 ) {
@@ -281,7 +281,7 @@ pub async fn forward(
         Ok(stream) => stream,
         Err(error) => {
             let reason = format!("cannot connect to port {port} of the task: {}", root(&error));
-            send_output(&sink, Output::Failed(pb::EnterFailed { code: 1, words: reason })).await;
+            send_output(&sink, Output::Failed(pb::EnterFailed { code: 1, message: reason })).await;
             return;
         }
     };

@@ -188,7 +188,7 @@ impl AgentLoop {
             }
             SessionMessage::Confirmed(sent_at) => self.confirmed(sent_at),
             SessionMessage::Table(message) => self.tables.table(message),
-            SessionMessage::News(message) => self.tables.news(&message),
+            SessionMessage::Update(message) => self.tables.update(&message),
             SessionMessage::Managers(list) => {
                 self.orders.send_replace(AssignedRole::Be(list));
             }
@@ -196,7 +196,7 @@ impl AgentLoop {
                 // Tasks on this node keep running until an operator intervenes.
                 self.orders.send_replace(AssignedRole::Outdated(by));
             }
-            SessionMessage::Rejected { removed, words: reason } => {
+            SessionMessage::Rejected { removed, message: reason } => {
                 if removed {
                     // The node's tasks have been replaced elsewhere.
                     self.assign(Assignment::default());
@@ -269,9 +269,9 @@ impl AgentLoop {
                         Some(Observation::Ended { exit_code: error_code(&error), error: format!("{error:#}") })
                     })
                 }
-                Action::Retune { task, delay } => self.step(task.id, generation, async move {
+                Action::UpdateInPlace { task, delay } => self.step(task.id, generation, async move {
                     tokio::time::sleep(delay).await;
-                    Some(match runner.retune(&task).await {
+                    Some(match runner.update_in_place(&task).await {
                         Ok(()) => {
                             tracing::info!(task = %task.id, "the task's limits and files are up to date");
                             Observation::UpdatedInPlace

@@ -227,12 +227,12 @@ impl Checker {
                 }
                 Status::Unhealthy if check.recovers => {
                     if after != before {
-                        tracing::warn!(task = %self.task, said = probed.summary, "unhealthy");
+                        tracing::warn!(task = %self.task, output = probed.summary, "unhealthy");
                         self.notify(Observation::Degraded(probed.summary)).await;
                     }
                 }
                 Status::Unhealthy => {
-                    tracing::warn!(task = %self.task, said = probed.summary, "unhealthy");
+                    tracing::warn!(task = %self.task, output = probed.summary, "unhealthy");
                     return self.notify(Observation::Unhealthy(probed.summary)).await;
                 }
                 Status::Starting | Status::Healthy => {}
@@ -252,7 +252,7 @@ impl Checker {
             let ready = gate.answered(probed.passed, self.clock.now());
             if ready != last_ready {
                 last_ready = ready;
-                tracing::info!(task = %self.task, ?ready, said = probed.summary, "readiness");
+                tracing::info!(task = %self.task, ?ready, output = probed.summary, "readiness");
                 self.notify(if probed.passed {
                     Observation::Ready
                 } else {

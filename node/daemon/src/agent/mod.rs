@@ -95,19 +95,19 @@ pub enum SessionMessage {
     /// Changes to the assignment.
     Difference(pb::AssignmentDifference),
     /// A chunk of a payload that the next assignment needs.
-    Payload(pb::PayloadPiece),
+    Payload(pb::PayloadChunk),
     /// The leader has acknowledged the heartbeat that was sent at this [`boot_ms`] timestamp.
     Confirmed(Timestamp),
     /// The overlay's table.
     Table(pb::Table),
     /// A delta for the overlay's directory.
-    News(pb::TableNews),
+    Update(pb::TableUpdate),
     /// The list of managers, and this node's role.
     Managers(pb::ManagerList),
     /// The cluster has moved to this epoch, and this manager belongs to an earlier one.
     Outdated(ClusterEpoch),
     /// The cluster has permanently rejected this node: it was removed, or another daemon has its identity.
-    Rejected { removed: bool, words: String },
+    Rejected { removed: bool, message: String },
 }
 
 /// The role that the cluster gives this node.
@@ -304,7 +304,7 @@ impl Agent {
             GatewayReconciler::new(&host_services.config.run_dir, &host_services.config.cgroup_parent);
         let gateway_ports = gateway_supervisor.port_status();
         let payloads = agent.runner.payloads.clone();
-        let updates = gateway::News {
+        let updates = gateway::TableInputs {
             table: listener,
             assignment: assignment.clone(),
             read: Box::new(move |id| payloads.gateway_file(id)),

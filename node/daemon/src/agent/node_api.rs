@@ -15,8 +15,8 @@ use rswarm_netoverlay::peer::PeerStatus;
 use rswarm_netoverlay::{Overlay, ProblemKind};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::enter_input::What as Input;
-use rswarm_proto::v1::enter_open::Door;
-use rswarm_proto::v1::task_ask::What;
+use rswarm_proto::v1::enter_open::StreamKind;
+use rswarm_proto::v1::task_action_request::What;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -117,8 +117,8 @@ impl pb::agent_server::Agent for NodeApi {
         let id = container(&open.task)?;
         let (sink, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let executor = self.executor.clone();
-        match open.door {
-            Some(Door::Exec(options)) => crate::background::spawn(enter::exec(
+        match open.stream_kind {
+            Some(StreamKind::Exec(options)) => crate::background::spawn(enter::exec(
                 executor,
                 self.activity.clone(),
                 id,
@@ -126,13 +126,13 @@ impl pb::agent_server::Agent for NodeApi {
                 input,
                 sink,
             )),
-            Some(Door::Forward(options)) => {
+            Some(StreamKind::Forward(options)) => {
                 crate::background::spawn(enter::forward(executor, id, options, input, sink))
             }
-            Some(Door::Attach(options)) => {
+            Some(StreamKind::Attach(options)) => {
                 crate::background::spawn(enter::attach(executor, id, options, input, sink))
             }
-            Some(Door::Copy(options)) => crate::background::spawn(copy::serve(
+            Some(StreamKind::Copy(options)) => crate::background::spawn(copy::serve(
                 executor,
                 self.usage_collector.volumes(),
                 id,
@@ -149,14 +149,14 @@ impl pb::agent_server::Agent for NodeApi {
         Ok(Response::new(streamed(receiver)))
     }
 
-    async fn ask(&self, request: Request<pb::TaskAsk>) -> Reply<pb::TaskAnswer> {
-        let ask = request.into_inner();
-        let id = container(&ask.task)?;
-        let what = ask.what();
-        let mut response = pb::TaskAnswer { task_id: ask.task, ..Default::default() };
+    async fn ask(&self, request: Request<pb::TaskActionRequest>) -> Reply<pb::TaskActionResponse> {
+        let query = request.into_inner();
+        let id = container(&query.task)?;
+        let what = query.what();
+        let mut response = pb::TaskActionResponse { task_id: query.task, ..Default::default() };
         let to_status = |error: ExecutorError| Status::failed_precondition(error.to_string());
         match what {
-            What::Unspecified if ask.what != 0 => {
+            What::Unspecified if query.what != 0 => {
                 return Err(Status::unimplemented(
                     "this node runs a different version that does not support this operation",
                 ));
@@ -168,9 +168,9 @@ impl pb::agent_server::Agent for NodeApi {
                 let processes = self.executor.processes(&id).await.map_err(to_status)?;
                 response.processes = processes.into_iter().map(process).collect();
             }
-            What::Kill => kill(&self.executor, &id, ask.signal).await?,
+            What::Kill => kill(&self.executor, &id, query.signal).await?,
             What::Stop => {
-                let grace = ask.grace_ns.map_or(DEFAULT_STOP_GRACE, Duration::from_nanos);
+                let grace = query.grace_ns.map_or(DEFAULT_STOP_GRACE, Duration::from_nanos);
                 self.executor.stop(&id, grace).await.map_err(to_status)?;
             }
             What::Stats => response.usage = Some(usage(&self.executor, &id).await.map_err(to_status)?),
@@ -182,21 +182,21 @@ impl pb::agent_server::Agent for NodeApi {
             What::Pause => record("pause", &[]),
             What::Unpause => record("unpause", &[]),
             What::Stop => record("stop", &[]),
-            What::Kill => record("kill", &[("signal", &ask.signal.to_string())]),
+            What::Kill => record("kill", &[("signal", &query.signal.to_string())]),
             What::Unspecified | What::Top | What::Stats => {}
         }
         Ok(Response::new(response))
     }
 
-    async fn peers(&self, _: Request<pb::PeersRequest>) -> Reply<pb::PeersAnswer> {
+    async fn peers(&self, _: Request<pb::PeersRequest>) -> Reply<pb::PeersResponse> {
         let status = self.overlay.status().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let connected = status.peers.iter().filter(|peer| peer.connected);
-        let asked = connected.map(|peer| async move {
+        let requested = connected.map(|peer| async move {
             let (sent, lost) = (peer.packets_sent, peer.packets_lost);
             let mut counts = ProbeCounts { sent, lost, ..ProbeCounts::default() };
             for _ in 0..ROUNDS {
-                let ask = || tokio::time::timeout(PROBE_TIMEOUT, self.overlay.probe(peer.node.clone()));
-                let replies = futures_util::future::join_all((0..PROBES_PER_ROUND).map(|_| ask())).await;
+                let probe = || tokio::time::timeout(PROBE_TIMEOUT, self.overlay.probe(peer.node.clone()));
+                let replies = futures_util::future::join_all((0..PROBES_PER_ROUND).map(|_| probe())).await;
                 counts.asked += PROBES_PER_ROUND;
                 counts.answered +=
                     replies.iter().map(|response| u32::from(*response == Ok(true))).sum::<u32>();
@@ -207,13 +207,13 @@ impl pb::agent_server::Agent for NodeApi {
             }
             (peer.node.clone(), counts)
         });
-        let asked: BTreeMap<_, _> = futures_util::future::join_all(asked).await.into_iter().collect();
+        let requested: BTreeMap<_, _> = futures_util::future::join_all(requested).await.into_iter().collect();
         // QUIC notices the loss of the last packets when later ones are acknowledged.
         tokio::time::sleep(PROBE_TIMEOUT).await;
         // Read again, because the status now includes this measurement.
         let status = self.overlay.status().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let peers = status.peers.into_iter().map(|status| {
-            let counts = asked.get(&status.node).copied().unwrap_or_default();
+            let counts = requested.get(&status.node).copied().unwrap_or_default();
             peer(status, counts)
         });
         let at = wall_clock::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -225,17 +225,17 @@ impl pb::agent_server::Agent for NodeApi {
         let problems = self.overlay.problems().await.into_iter().filter(|problem| is_local(&problem.kind));
         let troubles =
             problems.map(|problem| format!("{}\nhelp: {}", problem.message, problem.fix)).collect();
-        Ok(Response::new(pb::PeersAnswer { at_ms, peers, restarts, troubles }))
+        Ok(Response::new(pb::PeersResponse { at_ms, peers, restarts, problems: troubles }))
     }
 
-    async fn throughput(&self, request: Request<pb::ThroughputRequest>) -> Reply<pb::ThroughputAnswer> {
+    async fn throughput(&self, request: Request<pb::ThroughputRequest>) -> Reply<pb::ThroughputResponse> {
         let peer = rswarm_netoverlay::table::NodeId::new(request.into_inner().node);
         let response = match self.overlay.throughput(peer).await {
             Ok(measured) => {
                 let bits_per_second = measured.bits_per_second();
-                pb::ThroughputAnswer { bits_per_second, ..Default::default() }
+                pb::ThroughputResponse { bits_per_second, ..Default::default() }
             }
-            Err(error) => pb::ThroughputAnswer { error: error.to_string(), ..Default::default() },
+            Err(error) => pb::ThroughputResponse { error: error.to_string(), ..Default::default() },
         };
         Ok(Response::new(response))
     }
@@ -244,11 +244,11 @@ impl pb::agent_server::Agent for NodeApi {
         Ok(Response::new(self.usage_collector.measure(request.into_inner()).await))
     }
 
-    async fn find_image(&self, request: Request<pb::FindImageRequest>) -> Reply<pb::FindImageAnswer> {
+    async fn find_image(&self, request: Request<pb::FindImageRequest>) -> Reply<pb::FindImageResponse> {
         let (images, name) = (self.images.clone(), request.into_inner().name);
         let found = crate::background::spawn_blocking(move || images.known_as(&name)).await;
         let found = found.map_err(|_| Status::internal("the image store has panicked"))?;
-        let response = found.map(|known| pb::FindImageAnswer {
+        let response = found.map(|known| pb::FindImageResponse {
             digest: known.digest.to_string(),
             os: known.os,
             architecture: known.architecture,
@@ -277,7 +277,7 @@ impl pb::agent_server::Agent for NodeApi {
     async fn remove_volumes(
         &self,
         request: Request<pb::RemoveVolumesRequest>,
-    ) -> Reply<pb::RemoveVolumesAnswer> {
+    ) -> Reply<pb::RemoveVolumesResponse> {
         let (executor, volumes) = (self.executor.clone(), self.usage_collector.volumes());
         let request = request.into_inner();
         let removed =
@@ -412,11 +412,11 @@ mod tests {
             packets_lost: 212,
             error: None,
         };
-        let told = |sent, lost| {
-            let told = peer(status.clone(), ProbeCounts { sent, lost, ..ProbeCounts::default() });
-            (told.packets_sent, told.packets_lost)
+        let report = |sent, lost| {
+            let report = peer(status.clone(), ProbeCounts { sent, lost, ..ProbeCounts::default() });
+            (report.packets_sent, report.packets_lost)
         };
-        assert_eq!(told(1000, 200), (110, 12));
-        assert_eq!(told(5000, 300), (0, 0), "another connection took its place");
+        assert_eq!(report(1000, 200), (110, 12));
+        assert_eq!(report(5000, 300), (0, 0), "another connection took its place");
     }
 }

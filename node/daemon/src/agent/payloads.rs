@@ -35,7 +35,7 @@ impl Payloads {
     }
 
     /// Stores the next chunk of a payload. A restored cluster may reuse an ID, so the latest data wins.
-    pub fn put(&self, chunk: &pb::PayloadPiece) -> Result<()> {
+    pub fn put(&self, chunk: &pb::PayloadChunk) -> Result<()> {
         let id: PayloadId = chunk.payload.parse()?;
         let new = arriving(id);
         let mut held = self.held();
@@ -123,7 +123,7 @@ mod tests {
             return;
         }
         let directory = tempfile::tempdir().unwrap();
-        let payload = |id: u64, text: &'static str| pb::PayloadPiece {
+        let payload = |id: u64, text: &'static str| pb::PayloadChunk {
             payload: PayloadId(id).to_string(),
             bytes: text.into(),
             ..Default::default()
@@ -134,12 +134,12 @@ mod tests {
         let payloads = Payloads::new(directory.path());
         payloads.put(&payload(1, "one")).unwrap();
         payloads.put(&payload(2, "two")).unwrap();
-        payloads.put(&pb::PayloadPiece { more: true, ..payload(2, "another ") }).unwrap();
+        payloads.put(&pb::PayloadChunk { more: true, ..payload(2, "another ") }).unwrap();
         assert_eq!(open(&payloads, 2).unwrap().read(PayloadId(2)).unwrap(), b"two");
-        payloads.put(&pb::PayloadPiece { continued: true, ..payload(2, "two") }).unwrap();
-        payloads.put(&pb::PayloadPiece { more: true, ..payload(4, "some of it") }).unwrap();
+        payloads.put(&pb::PayloadChunk { continued: true, ..payload(2, "two") }).unwrap();
+        payloads.put(&pb::PayloadChunk { more: true, ..payload(4, "some of it") }).unwrap();
         assert!(open(&payloads, 4).is_err());
-        assert!(payloads.put(&pb::PayloadPiece::default()).is_err());
+        assert!(payloads.put(&pb::PayloadChunk::default()).is_err());
 
         let payloads = Payloads::new(directory.path());
         let first = open(&payloads, 1).unwrap();

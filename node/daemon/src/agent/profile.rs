@@ -5,7 +5,7 @@ use rswarm_containers::executor::{self, ContainerRequest, IoLimit, Limits, LogOp
 use rswarm_control::admission::{LOG_BYTES_MIN, LOG_FILES_MAX, log_bytes};
 use rswarm_control::assignment::AssignedTask;
 use rswarm_control::model::{
-    ContainerSpec, DnsConfig, HOST_GATEWAY_ADDR, LogDriver, Profile, Seccomp, Swap, TaskResources,
+    ContainerSpec, DnsConfig, HOST_GATEWAY_ADDR, LogDriver, RuntimeOptions, Seccomp, Swap, TaskResources,
 };
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -17,25 +17,25 @@ const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 
 /// Applies container options to a request. `node` is this node's address, and `resolv_conf` the text of its
 /// `/etc/resolv.conf`.
-pub fn apply(profile: &Profile, node: IpAddr, resolv_conf: &str, request: &mut ContainerRequest) {
-    request.profile = profile.clone();
-    for (_, address) in request.profile.hosts.iter_mut().filter(|(_, address)| *address == HOST_GATEWAY_ADDR)
+pub fn apply(profile: &RuntimeOptions, node: IpAddr, resolv_conf: &str, request: &mut ContainerRequest) {
+    request.options = profile.clone();
+    for (_, address) in request.options.hosts.iter_mut().filter(|(_, address)| *address == HOST_GATEWAY_ADDR)
     {
         *address = node;
     }
     // CDI devices are added from the node's CDI files elsewhere.
-    request.profile.devices.retain(|device| !device.is_cdi());
+    request.options.devices.retain(|device| !device.is_cdi());
     if !profile.host_network {
         // The embedded DNS server forwards to the servers that the user specified.
-        request.profile.dns.servers = vec![RESOLVER];
-        inherit_dns(&mut request.profile.dns, resolv_conf);
+        request.options.dns.servers = vec![RESOLVER];
+        inherit_dns(&mut request.options.dns, resolv_conf);
     }
     if profile.privileged {
-        let own = &mut request.profile;
+        let own = &mut request.options;
         (own.cap_add, own.cap_drop, own.new_privileges) = (vec!["ALL".into()], Vec::new(), true);
         own.seccomp = Seccomp::Unconfined;
         if own.apparmor.is_empty() {
-            own.apparmor = Profile::UNCONFINED.into();
+            own.apparmor = RuntimeOptions::UNCONFINED.into();
         }
     }
     request.log = log(&profile.log);
@@ -94,7 +94,7 @@ fn log(spec: &LogDriver) -> LogOptions {
 /// The fields that identify a container's journal entries, with Docker's names.
 pub fn journal(task: &AssignedTask, spec: &ContainerSpec, id: &str) -> Vec<(String, String)> {
     let name = format!("{}.{}", task.service_name, task.slot);
-    let tag = spec.profile.log.options.get("tag").cloned().unwrap_or_else(|| name.clone());
+    let tag = spec.options.log.options.get("tag").cloned().unwrap_or_else(|| name.clone());
     let field = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     let mut fields = vec![
         field("CONTAINER_ID", id),
@@ -178,8 +178,8 @@ mod tests {
         let address = |text: &str| text.parse::<IpAddr>().expect("an address");
         let hosts = vec![("node".to_owned(), HOST_GATEWAY_ADDR), ("db".to_owned(), address("192.0.2.7"))];
         let mut request = ContainerRequest::new("c1", Vec::new(), Vec::new());
-        apply(&Profile { hosts, ..Profile::default() }, address("192.0.2.1"), "", &mut request);
-        let addresses: Vec<String> = request.profile.hosts.iter().map(|(_, at)| at.to_string()).collect();
+        apply(&RuntimeOptions { hosts, ..RuntimeOptions::default() }, address("192.0.2.1"), "", &mut request);
+        let addresses: Vec<String> = request.options.hosts.iter().map(|(_, at)| at.to_string()).collect();
         assert_eq!(addresses, ["192.0.2.1", "192.0.2.7"]);
     }
 }

@@ -51,7 +51,7 @@ const REJECTIONS: [tonic::Code; 2] = [tonic::Code::FailedPrecondition, tonic::Co
 #[derive(Clone, Default)]
 pub struct Outbox {
     reports: Arc<Mutex<Reports>>,
-    news: Arc<Notify>,
+    update: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -96,7 +96,7 @@ impl Outbox {
         if reports.latest.get(&task) != Some(&report) {
             reports.unsent.insert(task);
             reports.latest.insert(task, report);
-            self.news.notify_one();
+            self.update.notify_one();
         }
     }
 
@@ -115,19 +115,19 @@ impl Outbox {
     /// Confirms the table of this generation.
     pub fn taken(&self, generation: u64) {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner).taken = Some(generation);
-        self.news.notify_one();
+        self.update.notify_one();
     }
 
     /// Requests the full directory, because a delta could not be applied to this generation.
     pub fn missed(&self, generation: u64) {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner).missed = Some(generation);
-        self.news.notify_one();
+        self.update.notify_one();
     }
 
     /// Queues the node's certificate and trusted roots, after a change or on request.
     pub fn papers(&self, papers: pb::Papers) {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner).papers = Some(papers);
-        self.news.notify_one();
+        self.update.notify_one();
     }
 
     /// Queues the names of the node's volumes.
@@ -135,14 +135,14 @@ impl Outbox {
         let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
         if reports.volumes.as_ref().is_none_or(|(known, _)| *known != names) {
             reports.volumes = Some((names, false));
-            self.news.notify_one();
+            self.update.notify_one();
         }
     }
 
     /// Queues the routes and conditions of the machine.
     pub fn host(&self, report: pb::HostReport) {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner).host = Some((report, false));
-        self.news.notify_one();
+        self.update.notify_one();
     }
 
     /// The last report about each task.
@@ -156,7 +156,7 @@ impl Outbox {
         reports.host.iter_mut().for_each(|(_, is_sent)| *is_sent = false);
         reports.unsent = reports.latest.keys().copied().collect();
         drop(reports);
-        self.news.notify_one();
+        self.update.notify_one();
     }
 
     pub(super) fn take(&self) -> Vec<Up> {
@@ -244,9 +244,9 @@ pub struct Session {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberStatus {
     /// The last cluster epoch in which the node took part.
-    pub incarnation: ClusterEpoch,
+    pub epoch: ClusterEpoch,
     /// The node's Raft member ID; 0 for none.
-    pub seat: u64,
+    pub member_id: u64,
     /// That member's log is lost or corrupt.
     pub lost: bool,
 }
@@ -357,8 +357,8 @@ impl Session {
         let channel = self.dialer.channel(&manager.node, &manager.addr, Purpose::Calls)?;
         let (up, messages) = mpsc::channel(64);
         let mut member_status = self.member_status.clone();
-        let seat = *member_status.borrow_and_update();
-        let hello = self.hello_message(seat).await;
+        let member_id = *member_status.borrow_and_update();
+        let hello = self.hello_message(member_id).await;
         up.send(pb::FromNode { what: Some(hello) }).await.context("cannot queue the hello message")?;
         let mut client = DispatcherClient::new(channel).max_decoding_message_size(64 << 20);
         let opened = tokio::time::timeout(connect_timeout, client.session(ReceiverStream::new(messages)));
@@ -389,8 +389,8 @@ impl Session {
                     up.try_send(pb::FromNode { what: Some(heartbeat) }).context("the connection is stalled")?;
                 }
                 Ok(()) = member_status.changed() => {
-                    let seat = *member_status.borrow_and_update();
-                    let hello = self.hello_message(seat).await;
+                    let member_id = *member_status.borrow_and_update();
+                    let hello = self.hello_message(member_id).await;
                     up.send(pb::FromNode { what: Some(hello) }).await.context("the leader closed the connection")?;
                 }
                 message = down.message() => {
@@ -399,7 +399,7 @@ impl Session {
                         bail!("the leader closed the connection");
                     };
                     match message.what {
-                        Some(Down::Refusal(refusal)) => return self.refused(refusal).await,
+                        Some(Down::Rejection(refusal)) => return self.rejected(refusal).await,
                         Some(Down::Heartbeat(reply)) => {
                             self.contact.send_replace(Some(last));
                             crate::clock::note_cluster_time(reply.now_ms);
@@ -424,7 +424,7 @@ impl Session {
                         None => {}
                     }
                 }
-                () = self.outbox.news.notified() => {
+                () = self.outbox.update.notified() => {
                     for what in self.outbox.take() {
                         up.send(pb::FromNode { what: Some(what) }).await.context("the leader closed the connection")?;
                         if last_heartbeat.elapsed() < HEARTBEAT_DELAY_MAX {
@@ -437,13 +437,13 @@ impl Session {
     }
 
     async fn hello_message(&self, member_status: MemberStatus) -> Up {
-        let MemberStatus { incarnation, seat, lost } = member_status;
+        let MemberStatus { epoch, member_id, lost } = member_status;
         let hello = (self.hello)().await;
         Up::Hello(pb::Hello {
-            incarnation: incarnation.0,
-            seat,
-            seat_lost: lost,
-            follows_news: true,
+            epoch: epoch.0,
+            member_id,
+            member_id_lost: lost,
+            follows_updates: true,
             follows_steps: true,
             ..hello
         })
@@ -454,7 +454,7 @@ impl Session {
             Down::Assignment(assignment) => SessionMessage::Assignment(assignment),
             Down::Difference(difference) => SessionMessage::Difference(difference),
             Down::Table(table) => SessionMessage::Table(table),
-            Down::News(news) => SessionMessage::News(news),
+            Down::Update(update) => SessionMessage::Update(update),
             Down::Payload(payload) => SessionMessage::Payload(payload),
             Down::Roots(roots) => {
                 self.roots.send_replace(Some(roots));
@@ -462,7 +462,7 @@ impl Session {
             }
             Down::Managers(list) => {
                 let (theirs, ours) =
-                    (ClusterEpoch(list.incarnation), self.member_status.borrow().incarnation);
+                    (ClusterEpoch(list.epoch), self.member_status.borrow().epoch);
                 if theirs.precedes(ours) {
                     bail!("the manager belongs to cluster epoch {theirs}, but the current epoch is {ours}");
                 }
@@ -484,24 +484,24 @@ impl Session {
                 drop(managers);
                 SessionMessage::Managers(list)
             }
-            Down::Heartbeat(_) | Down::Refusal(_) => return Ok(()),
+            Down::Heartbeat(_) | Down::Rejection(_) => return Ok(()),
         };
         self.incoming.send(incoming).await.context("the agent has stopped")
     }
 
-    async fn refused(&self, refusal: pb::Refusal) -> Result<SessionOutcome> {
-        use pb::refusal::Reason;
+    async fn rejected(&self, refusal: pb::Rejection) -> Result<SessionOutcome> {
+        use pb::rejection::Reason;
         match refusal.reason() {
             Reason::NotLeader | Reason::Unspecified => Ok(SessionOutcome::NotLeader),
             Reason::Outdated => {
-                let by = ClusterEpoch(refusal.incarnation);
-                tracing::error!(incarnation = %by, "the cluster was re-created without this manager");
+                let by = ClusterEpoch(refusal.epoch);
+                tracing::error!(epoch = %by, "the cluster was re-created without this manager");
                 let _ = self.incoming.send(SessionMessage::Outdated(by)).await;
                 Ok(SessionOutcome::Outdated)
             }
-            Reason::Superseded => Ok(SessionOutcome::Superseded(refusal.words)),
+            Reason::Superseded => Ok(SessionOutcome::Superseded(refusal.message)),
             Reason::Removed => {
-                self.give_up(true, refusal.words).await;
+                self.give_up(true, refusal.message).await;
                 Ok(SessionOutcome::Final)
             }
         }
@@ -510,7 +510,7 @@ impl Session {
     async fn give_up(&self, removed: bool, reason: String) {
         tracing::error!(why = %reason, "the cluster has rejected this node");
         // An error means that the agent has stopped, and needs no message.
-        let _ = self.incoming.send(SessionMessage::Rejected { removed, words: reason }).await;
+        let _ = self.incoming.send(SessionMessage::Rejected { removed, message: reason }).await;
     }
 }
 

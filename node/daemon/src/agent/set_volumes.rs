@@ -15,8 +15,8 @@ pub(super) fn remove(
     executor: &Executor,
     volumes: &Volumes,
     pb::RemoveVolumesRequest { owner, needed, external }: &pb::RemoveVolumesRequest,
-) -> Result<pb::RemoveVolumesAnswer, Error> {
-    let mut response = pb::RemoveVolumesAnswer::default();
+) -> Result<pb::RemoveVolumesResponse, Error> {
+    let mut response = pb::RemoveVolumesResponse::default();
     for volume in volumes.list()? {
         if volume.spec.labels.get(OWNER).is_none_or(|of| of != owner) || external.contains(&volume.name) {
             continue;

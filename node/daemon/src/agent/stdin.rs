@@ -119,7 +119,7 @@ async fn write(
         consumed += bytes.len() as u64;
         if consumed - acknowledged >= WINDOW_BYTES as u64 / 4 {
             acknowledged = consumed;
-            send_output(&sink, Output::Room(consumed + WINDOW_BYTES as u64)).await;
+            send_output(&sink, Output::Credit(consumed + WINDOW_BYTES as u64)).await;
         }
     }
 }

@@ -96,7 +96,7 @@ impl Tables {
     }
 
     /// Applies a directory delta, or requests a full resync.
-    pub(super) fn news(&mut self, message: &pb::TableNews) {
+    pub(super) fn update(&mut self, message: &pb::TableUpdate) {
         let followed = self.replica.follow(message);
         if !self.replica.is_consistent() {
             self.due.take_if(|due| due.whole.is_none());
@@ -250,27 +250,27 @@ mod tests {
         assert_eq!((service, port.published, port.target), (ServiceId(7), 8080, 80));
     }
 
-    fn news(follows: u64, generation: u64) -> pb::TableNews {
-        pb::TableNews { follows, generation, ..pb::TableNews::default() }
+    fn update(follows: u64, generation: u64) -> pb::TableUpdate {
+        pb::TableUpdate { follows, generation, ..pb::TableUpdate::default() }
     }
 
     #[tokio::test]
     async fn a_table_that_the_overlay_refuses_is_neither_confirmed_nor_kept() {
         let dir = tempfile::tempdir().expect("a directory");
         let (mut tables, outbox, overlay) = tables(&dir);
-        tables.news(&news(0, 3));
+        tables.update(&update(0, 3));
         tables.apply_pending(&overlay).await;
         assert_eq!(outbox.take(), [Up::Taken(3)]);
         overlay.0.set(false);
         tables.finish().await;
-        tables.news(&news(3, 4));
+        tables.update(&update(3, 4));
         tables.apply_pending(&overlay).await;
         tables.table(pb::Table { generation: 5, ..pb::Table::default() });
         tables.apply_pending(&overlay).await;
         assert_eq!(outbox.take(), []);
         assert!(futures_util::FutureExt::now_or_never(tables.due()).is_none(), "nothing is to be written");
         overlay.0.set(true);
-        tables.news(&news(4, 6));
+        tables.update(&update(4, 6));
         tables.apply_pending(&overlay).await;
         assert_eq!(outbox.take(), [Up::Taken(6)], "it has followed all the same");
     }
@@ -279,20 +279,20 @@ mod tests {
     async fn after_an_unreadable_edition_the_whole_is_requested_once() {
         let dir = tempfile::tempdir().expect("a directory");
         let (mut tables, outbox, overlay) = tables(&dir);
-        let noise = |news| pb::TableNews { parts: vec![vec![0xff; 9].into()], ..news };
-        tables.news(&news(0, 3));
+        let noise = |update| pb::TableUpdate { parts: vec![vec![0xff; 9].into()], ..update };
+        tables.update(&update(0, 3));
         tables.apply_pending(&overlay).await;
         outbox.take();
-        tables.news(&noise(news(3, 4)));
+        tables.update(&noise(update(3, 4)));
         tables.apply_pending(&overlay).await;
         assert_eq!(outbox.take(), [Up::Missed(3)]);
-        tables.news(&noise(news(0, 5)));
+        tables.update(&noise(update(0, 5)));
         tables.apply_pending(&overlay).await;
         assert_eq!(outbox.take(), [], "or the two would go on for ever");
-        tables.news(&news(5, 6));
+        tables.update(&update(5, 6));
         tables.apply_pending(&overlay).await;
         assert_eq!(outbox.take(), [Up::Missed(3)], "but when something has changed");
-        tables.news(&news(0, 7));
+        tables.update(&update(0, 7));
         tables.apply_pending(&overlay).await;
         assert_eq!(outbox.take(), [Up::Taken(7)]);
     }
@@ -301,19 +301,19 @@ mod tests {
     async fn of_several_waiting_tables_only_the_last_is_put_in_force() {
         let dir = tempfile::tempdir().expect("a directory");
         let (mut tables, outbox, overlay) = tables(&dir);
-        tables.news(&news(0, 1));
+        tables.update(&update(0, 1));
         for generation in 1..100 {
-            tables.news(&news(generation, generation + 1));
+            tables.update(&update(generation, generation + 1));
         }
         // A delta that cannot be applied does not discard the earlier tables.
-        tables.news(&news(7, 500));
+        tables.update(&update(7, 500));
         tables.apply_pending(&overlay).await;
         assert_eq!(*overlay.1.borrow(), [100]);
         assert_eq!(outbox.take(), [Up::Taken(100), Up::Missed(100)]);
         tables.apply_pending(&overlay).await;
         assert_eq!(*overlay.1.borrow(), [100], "once");
         // Older leaders send full tables.
-        tables.news(&news(0, 101));
+        tables.update(&update(0, 101));
         tables.table(pb::Table { generation: 102, ..pb::Table::default() });
         tables.apply_pending(&overlay).await;
         assert_eq!(*overlay.1.borrow(), [100, 102]);

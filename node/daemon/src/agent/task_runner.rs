@@ -108,13 +108,13 @@ impl TaskRunner {
         labels.extend(super::health::labels(spec, &config));
         labels.extend([super::route_ports::label(&config.exposed_ports)]);
         labels.insert(CREATED_LABEL.to_owned(), crate::clock::now().0.to_string());
-        let servers = spec.profile.dns.servers.iter().enumerate();
+        let servers = spec.options.dns.servers.iter().enumerate();
         labels.extend(servers.map(|(order, server)| (format!("{DNS_LABEL}{order:03}"), server.to_string())));
         labels.extend(task_sockets::labels(spec));
         let files = self.files(task, &payloads)?;
         let mut request = self.request(task, spec, &config, lower)?;
         let resolv_conf = tokio::fs::read_to_string("/etc/resolv.conf").await.unwrap_or_default();
-        super::profile::apply(&spec.profile, self.address, &resolv_conf, &mut request);
+        super::profile::apply(&spec.options, self.address, &resolv_conf, &mut request);
         request.limits = limits(task, progress).await?;
         self.devices(task, spec, &mut request, progress).await?;
         await_paths(request.host_paths(), progress).await;
@@ -122,10 +122,10 @@ impl TaskRunner {
         for path in &task.storage.create_paths {
             host_paths::create(Placeholders::new(task, &self.node, &machine).fill(path)).await?;
         }
-        let joined = match spec.profile.host_network {
+        let joined = match spec.options.host_network {
             true => None,
             false => {
-                let joined = self.overlay.join(attach(&id, attachments, &spec.profile.dns.servers)).await;
+                let joined = self.overlay.join(attach(&id, attachments, &spec.options.dns.servers)).await;
                 Some(joined.context("cannot join the task's networks")?)
             }
         };
@@ -200,7 +200,7 @@ impl TaskRunner {
     }
 
     /// Changes the resource limits, secrets and configs of a running container.
-    pub async fn retune(&self, task: &AssignedTask) -> Result<()> {
+    pub async fn update_in_place(&self, task: &AssignedTask) -> Result<()> {
         let changed = self.change_files(task).await;
         // The limits are updated even if the files could not be changed.
         let limits = limits(task, &|_| ()).await?;
@@ -309,7 +309,7 @@ impl TaskRunner {
         request.hostname = match &spec.hostname {
             Some(name) => placeholders.fill(name),
             // As in Docker, a container on the host network gets the node's hostname.
-            None if spec.profile.host_network => machine.clone(),
+            None if spec.options.host_network => machine.clone(),
             None => String::new(),
         };
         request.addresses = task.addresses.iter().map(|(_, address)| IpAddr::V4(*address)).collect();
@@ -340,7 +340,7 @@ impl TaskRunner {
         request: &mut ContainerRequest,
         progress: Progress<'_>,
     ) -> Result<()> {
-        let none = task.claims.is_empty() && !spec.profile.devices.iter().any(|device| device.is_cdi());
+        let none = task.claims.is_empty() && !spec.options.devices.iter().any(|device| device.is_cdi());
         if none {
             return Ok(());
         }

@@ -29,7 +29,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Streams an encrypted backup that includes every write acknowledged before this call.
 pub(super) async fn back_up(daemon: &Daemon, request: pb::BackupRequest) -> Result<Chunks, Status> {
     let member = daemon.member()?;
-    if let Some(denial) = member.refused() {
+    if let Some(denial) = member.rejected() {
         return Err(Status::failed_precondition(denial.to_string()));
     }
     if let Some(lost) = member.lost() {
@@ -91,19 +91,19 @@ impl Write for ChunkWriter {
 /// A reader of the bytes received from the client.
 struct ChunkReader {
     chunks: mpsc::Receiver<Bytes>,
-    piece: Bytes,
+    chunk: Bytes,
 }
 
 impl Read for ChunkReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        while self.piece.is_empty() {
+        while self.chunk.is_empty() {
             match self.chunks.blocking_recv() {
-                Some(slice) => self.piece = slice,
+                Some(slice) => self.chunk = slice,
                 None => return Ok(0),
             }
         }
-        let length = out.len().min(self.piece.len());
-        self.piece.copy_to_slice(&mut out[..length]);
+        let length = out.len().min(self.chunk.len());
+        self.chunk.copy_to_slice(&mut out[..length]);
         Ok(length)
     }
 }
@@ -112,7 +112,7 @@ impl Read for ChunkReader {
 async fn receive_backup(mut stream: Streaming<pb::RestoreChunk>, key: Key) -> Result<(BackupHeader, State)> {
     let (sender, chunks) = mpsc::channel(4);
     let reading = crate::background::spawn_blocking(move || {
-        backup::read(&mut ChunkReader { chunks, piece: Bytes::new() }, &key)
+        backup::read(&mut ChunkReader { chunks, chunk: Bytes::new() }, &key)
     });
     let feeding = async move {
         while let Some(chunk) = stream.message().await? {
@@ -148,17 +148,17 @@ impl Local {
         let listener = listen::bind(listen_addr).await?;
 
         let (header, backup) = receive_backup(stream, key).await?;
-        let founder = BootstrapNode {
+        let bootstrap_node = BootstrapNode {
             hostname: crate::machine::hostname(),
             addr: advertise.to_string(),
             availability,
             description: crate::machine::describe(&host_services, Underlay::of(advertise.ip()).await).await,
         };
         let tail = u32::from_le_bytes(random());
-        let of_backup = ClusterEpoch(backup.cluster().map_or(1, |cluster| cluster.incarnation));
-        let incarnation = of_backup.restored(clock::now().0 / 1000, tail);
-        let Restored { state, node, seat: member_id } =
-            restore(&backup, &founder, incarnation.0, clock::now())?;
+        let of_backup = ClusterEpoch(backup.cluster().map_or(1, |cluster| cluster.epoch));
+        let epoch = of_backup.restored(clock::now().0 / 1000, tail);
+        let Restored { state, node, member_id } =
+            restore(&backup, &bootstrap_node, epoch.0, clock::now())?;
         let nodes = backup.nodes().map(|node| node.hostname.clone()).collect();
         let services = u32::try_from(state.services().count()).unwrap_or(u32::MAX);
         let cluster = state.cluster().context("the backup contains no cluster")?.clone();
@@ -184,7 +184,7 @@ impl Local {
                 addr: advertise.to_string(),
                 raft_id: member_id.0,
             }],
-            incarnation: incarnation.0,
+            epoch: epoch.0,
             superseded: None,
         };
 
@@ -193,9 +193,9 @@ impl Local {
         manager::log_identity::claim(&state_dir, member_id.0)?;
         let location = manager::LogLocation {
             state_dir: state_dir.clone(),
-            seat: member_id.0,
+            member_id.0,
             cluster: cluster.id,
-            incarnation,
+            epoch,
             patient: host_services.config.patient,
         };
         let me =
@@ -222,7 +222,7 @@ impl Local {
             cluster_id,
             cluster_name: cluster.name.clone(),
             addr: advertise.to_string(),
-            incarnation: incarnation.0,
+            epoch: epoch.0,
             manager_token,
             nodes,
             made_at_ms: header.made_at_ms,

@@ -1,6 +1,6 @@
 //! The client API for certificates that the cluster obtains. It never returns their PEM data.
 
-use super::control::{Control, refused, request_id};
+use super::control::{Control, rejected, request_id};
 use crate::clock;
 use crate::manager::{certificates::covered, internal_ca::Root};
 use rswarm_control::admission::Request as AdmissionRequest;
@@ -17,7 +17,7 @@ impl Control {
     ) -> Result<pb::RenewCertificatesResponse, Status> {
         let (request_id, state) = (request_id(&request)?, self.fresh().await?);
         let host = Some(request.get_ref().host.as_str()).filter(|host| !host.is_empty());
-        let wanted = certificates::to_renew(&state, &covered(&state), host, clock::now()).map_err(refused)?;
+        let wanted = certificates::to_renew(&state, &covered(&state), host, clock::now()).map_err(rejected)?;
         let mut response = pb::RenewCertificatesResponse::default();
         for host in wanted {
             match certificates::request_renewal(&state, &host, clock::after(state.clock())) {
@@ -49,7 +49,7 @@ fn to_message(certificate: &HostCertificate) -> pb::OrderedCertificate {
         expires_at_ms: certificate.expires_at.0,
         renew_at_ms: certificate.renew_at.0,
         is_ordered: certificate.order.is_some(),
-        problem: failure.map(|failure| failure.words.clone()).unwrap_or_default(),
+        problem: failure.map(|failure| failure.message.clone()).unwrap_or_default(),
         retry_at_ms: failure.map_or(0, |failure| failure.next_at().0),
         is_requested: certificate.is_requested,
     }

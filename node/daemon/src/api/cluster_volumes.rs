@@ -1,6 +1,6 @@
 //! Handles requests about the volumes of the whole cluster.
 
-use super::control::{Control, refused, request_id};
+use super::control::{Control, rejected, request_id};
 use super::fan_out;
 use crate::rpc::Stream;
 use crate::rpc::dial::Purpose;
@@ -16,7 +16,7 @@ use std::time::Duration;
 use tonic::{Request, Status};
 
 pub(super) fn list(state: &State) -> Result<pb::ListClusterVolumesResponse, Status> {
-    has_level(state, level::VOLUME_OBJECTS).map_err(refused)?;
+    has_level(state, level::VOLUME_OBJECTS).map_err(rejected)?;
     let volumes = volumes::inventory(state).into_iter().map(|listed| {
         let copies = listed.copies.iter().map(|(node, copy)| Copy {
             node: node.to_string(),
@@ -78,10 +78,10 @@ impl Control {
         request: pb::ExportVolumeRequest,
     ) -> Result<Stream<pb::ExportVolumeChunk>, Status> {
         let state = self.fresh().await?;
-        has_level(&state, level::VOLUME_OBJECTS).map_err(refused)?;
+        has_level(&state, level::VOLUME_OBJECTS).map_err(rejected)?;
         let node = match request.node.as_str() {
-            "" => volumes::holder(&state, &request.name).map_err(refused)?,
-            node => find_node(&state, node).map_err(refused)?,
+            "" => volumes::holder(&state, &request.name).map_err(rejected)?,
+            node => find_node(&state, node).map_err(rejected)?,
         };
         let unreachable =
             |error| Status::unavailable(format!("node {} is unreachable: {error:#}", node.hostname));

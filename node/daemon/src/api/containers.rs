@@ -10,7 +10,7 @@ use crate::rpc::{Reply, Stream, streamed};
 use rswarm_containers::executor::Error;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::agent_server::Agent as _;
-use rswarm_proto::v1::task_ask::What;
+use rswarm_proto::v1::task_action_request::What;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -167,7 +167,7 @@ impl pb::containers_server::Containers for Containers {
         api.enter(request).await
     }
 
-    async fn ask(&self, request: Request<pb::TaskAsk>) -> Reply<pb::TaskAnswer> {
+    async fn ask(&self, request: Request<pb::TaskActionRequest>) -> Reply<pb::TaskActionResponse> {
         if is_viewer(&request) && !matches!(request.get_ref().what(), What::Top | What::Stats) {
             return Err(read_only_error());
         }

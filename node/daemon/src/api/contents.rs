@@ -1,8 +1,8 @@
 //! Secrets, configs and credentials.
 
-use super::control::{Control, is_repeated, refused, request_id};
+use super::control::{Control, is_repeated, rejected, request_id};
 use rswarm_control::ContentId;
-use rswarm_control::admission::{Answer, ContentSpec, Request as AdmissionRequest, find_content};
+use rswarm_control::admission::{RequestResult, ContentSpec, Request as AdmissionRequest, find_content};
 use rswarm_control::model::{Content, ContentKind, Opaque};
 use rswarm_control::state::State;
 use rswarm_proto::v1 as pb;
@@ -16,8 +16,8 @@ impl Control {
     ) -> Result<pb::AddPayloadResponse, Status> {
         let request_id = request_id(&request)?;
         let bytes = Opaque(request.into_inner().bytes.as_ref().into());
-        let (answer, _) = self.admit(request_id, AdmissionRequest::AddPayload(bytes)).await?;
-        let Answer::Payload(id) = answer else { return Err(Status::internal("no payload was added")) };
+        let (response, _) = self.admit(request_id, AdmissionRequest::AddPayload(bytes)).await?;
+        let RequestResult::Payload(id) = response else { return Err(Status::internal("no payload was added")) };
         Ok(pb::AddPayloadResponse { payload: id.to_string() })
     }
 
@@ -28,8 +28,8 @@ impl Control {
         let request_id = request_id(&request)?;
         let spec = ContentSpec::try_from(request.into_inner())
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let (answer, _) = self.admit(request_id, AdmissionRequest::CreateContent(spec)).await?;
-        let Answer::Content(id) = answer else { return Err(Status::internal("no object was created")) };
+        let (response, _) = self.admit(request_id, AdmissionRequest::CreateContent(spec)).await?;
+        let RequestResult::Content(id) = response else { return Err(Status::internal("no object was created")) };
         Ok(pb::CreateContentResponse { id: id.to_string() })
     }
 
@@ -41,7 +41,7 @@ impl Control {
         let mut request = request.into_inner();
         let before = self.fresh().await?;
         let (repeated, has_bytes) = (is_repeated(&before, request_id), !request.payload.is_empty());
-        let content = find_content(&before, kind(request.kind())?, &request.content).map_err(refused)?.id;
+        let content = find_content(&before, kind(request.kind())?, &request.content).map_err(rejected)?.id;
         request.content = content.to_string();
         let author = std::mem::take(&mut request.author);
         let operation = AdmissionRequest::By { author, request: Box::new(update(request)?) };
@@ -65,7 +65,7 @@ impl Control {
         if is_repeated(&state, request_id) {
             return Ok(pb::RemoveContentResponse { id: request.content.clone(), name: request.content });
         }
-        let content = find_content(&state, kind, &request.content).map_err(refused)?;
+        let content = find_content(&state, kind, &request.content).map_err(rejected)?;
         let (id, name) = (content.id.to_string(), content.name.clone());
         self.admit(request_id, AdmissionRequest::RemoveContent { kind, content: id.clone() }).await?;
         Ok(pb::RemoveContentResponse { id, name })
@@ -121,7 +121,7 @@ pub(super) fn list(
             .iter()
             .map(|name| find_content(state, kind, name))
             .collect::<Result<_, _>>()
-            .map_err(refused)?,
+            .map_err(rejected)?,
     };
     let bytes = |content: &Arc<Content>| {
         let payload = state.payload(content.current().1.payload);

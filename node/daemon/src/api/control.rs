@@ -13,17 +13,17 @@ use crate::clock;
 use crate::host::HostServices;
 use crate::identity::token;
 use crate::manager::Manager;
-use crate::manager::cluster::{Cluster, refused_status};
+use crate::manager::cluster::{Cluster, rejection_status};
 use crate::member::Member;
 use crate::rpc::container_access::{is_worker, worker};
 use crate::rpc::dial::Dialer;
 use crate::rpc::stale::{self, ReadView};
 use crate::rpc::{Reply, Stream, streamed};
 use rswarm_control::admission::{
-    Answer, DataPolicy, NetworkSpec, NodeUpdate, Rejection, Request as AdmissionRequest, find_network,
+    RequestResult, DataPolicy, NetworkSpec, NodeUpdate, Rejection, Request as AdmissionRequest, find_network,
     find_node, find_running_task, find_service,
 };
-use rswarm_control::model::{Availability, Filling, NodeStatus, Role, Secret, Service, ServiceSpec};
+use rswarm_control::model::{Availability, PlacementStrategy, NodeStatus, Role, Secret, Service, ServiceSpec};
 use rswarm_control::rollout::Commit;
 use rswarm_control::state::{ParseRequestIdError, RequestId, State};
 use rswarm_control::{address_pools, drain, volumes};
@@ -120,8 +120,8 @@ impl Control {
         &self,
         request_id: Option<RequestId>,
         operation: AdmissionRequest,
-    ) -> Result<(Answer, Arc<State>), Status> {
-        self.commit(request_id, operation).await.map(|(answer, state, _)| (answer, state))
+    ) -> Result<(RequestResult, Arc<State>), Status> {
+        self.commit(request_id, operation).await.map(|(response, state, _)| (response, state))
     }
 
     /// Like [`admit`](Self::admit), but also returns the request's log entry. The state may be newer than that entry.
@@ -129,7 +129,7 @@ impl Control {
         &self,
         request_id: Option<RequestId>,
         operation: AdmissionRequest,
-    ) -> Result<(Answer, Arc<State>, Commit), Status> {
+    ) -> Result<(RequestResult, Arc<State>, Commit), Status> {
         let cluster = self.cluster()?;
         let earlier = request_id
             .filter(|_| is_repeated(&cluster.state(), request_id))
@@ -137,8 +137,8 @@ impl Control {
         if earlier.is_none() {
             self.check_uploads(&cluster.state(), &operation).await?;
         }
-        let (answer, index) = cluster.admit_once(request_id, &operation).await?;
-        Ok((answer, cluster.state(), earlier.map_or(Commit::Index(index), Commit::At)))
+        let (response, index) = cluster.admit_once(request_id, &operation).await?;
+        Ok((response, cluster.state(), earlier.map_or(Commit::Index(index), Commit::At)))
     }
 
     pub(super) async fn check_uploads(
@@ -165,8 +165,8 @@ pub(super) fn is_repeated(state: &State, request_id: Option<RequestId>) -> bool 
     request_id.is_some_and(|id| state.answered(id).is_some())
 }
 
-pub(super) fn refused(error: Rejection) -> Status {
-    refused_status(&error)
+pub(super) fn rejected(error: Rejection) -> Status {
+    rejection_status(&error)
 }
 
 fn version(value: u64) -> Option<u64> {
@@ -196,7 +196,7 @@ fn remaining(state: &State) -> Vec<pb::Remaining> {
             node_id: node.id.to_string(),
             task_id: left.task.to_string(),
             name: left.name,
-            why: left.words,
+            why: left.message,
         })
     });
     left.collect()
@@ -340,7 +340,7 @@ impl pb::control_server::Control for Control {
         let cluster = state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialized"))?;
         let mut settings = cluster.settings.clone();
         if request.placement.is_some() {
-            settings.placement = Filling::try_from(request.placement())
+            settings.placement = PlacementStrategy::try_from(request.placement())
                 .map_err(|problem: Problem| Status::invalid_argument(format!("placement: {problem}")))?;
         }
         settings.task_history_limit = request.task_history_limit.unwrap_or(settings.task_history_limit);
@@ -405,7 +405,7 @@ impl pb::control_server::Control for Control {
         let update = node_update(request.into_inner())?;
         let state = self.fresh().await?;
         let repeated = is_repeated(&state, request_id);
-        let before = find_node(&state, &update.node).map_err(refused)?;
+        let before = find_node(&state, &update.node).map_err(rejected)?;
         let update = NodeUpdate { node: before.id.to_string(), ..update };
         let role = update.role;
         let (_, state) = self.admit(request_id, AdmissionRequest::UpdateNode(update)).await?;
@@ -426,7 +426,7 @@ impl pb::control_server::Control for Control {
         if is_repeated(&state, request_id) {
             return Ok(Response::new(pb::RemoveNodeResponse { id: node, warnings: Vec::new() }));
         }
-        let id = find_node(&state, &node).map_err(refused)?.id;
+        let id = find_node(&state, &node).map_err(rejected)?.id;
         let operation =
             keeping_volumes(keep_volumes, AdmissionRequest::RemoveNode { node: id.to_string(), force });
         let (_, after) = self.admit(request_id, operation).await?;
@@ -494,8 +494,8 @@ impl pb::control_server::Control for Control {
         let request = request.into_inner();
         let requested =
             NetworkSpec::try_from(request).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let (answer, _) = self.admit(request_id, AdmissionRequest::CreateNetwork(requested)).await?;
-        let Answer::Network(id) = answer else { return Err(Status::internal("no network was created")) };
+        let (response, _) = self.admit(request_id, AdmissionRequest::CreateNetwork(requested)).await?;
+        let RequestResult::Network(id) = response else { return Err(Status::internal("no network was created")) };
         Ok(Response::new(pb::CreateNetworkResponse { id: id.to_string() }))
     }
 
@@ -512,13 +512,13 @@ impl pb::control_server::Control for Control {
                 ));
             }
             let subnet = (subnet != "auto").then(|| pools::subnet("subnet", &subnet)).transpose()?;
-            let (answer, state) =
+            let (response, state) =
                 self.admit(request_id, AdmissionRequest::ReplaceDefaultNetwork { network, subnet }).await?;
-            let Answer::Network(id) = answer else { return Err(Status::internal("no network was replaced")) };
+            let RequestResult::Network(id) = response else { return Err(Status::internal("no network was replaced")) };
             let name = state.network(id).map(|network| network.name.clone()).unwrap_or_default();
             return Ok(Response::new(pb::UpdateNetworkResponse { id: id.to_string(), name }));
         }
-        let network = find_network(&*self.fresh().await?, &network).map_err(refused)?;
+        let network = find_network(&*self.fresh().await?, &network).map_err(rejected)?;
         let (id, name) = (network.id.to_string(), network.name.clone());
         let isolated = isolated.unwrap_or(network.isolated);
         self.admit(request_id, AdmissionRequest::UpdateNetwork { network: id.clone(), isolated }).await?;
@@ -534,7 +534,7 @@ impl pb::control_server::Control for Control {
         if is_repeated(&state, request_id) {
             return Ok(Response::new(pb::RemoveNetworkResponse { id: network.clone(), name: network }));
         }
-        let network = find_network(&state, &network).map_err(refused)?;
+        let network = find_network(&state, &network).map_err(rejected)?;
         let (id, name) = (network.id.to_string(), network.name.clone());
         self.admit(request_id, AdmissionRequest::RemoveNetwork { network: id.clone() }).await?;
         Ok(Response::new(pb::RemoveNetworkResponse { id, name }))
@@ -551,7 +551,7 @@ impl pb::control_server::Control for Control {
             state.networks().cloned().collect()
         } else {
             let found = named.iter().map(|name| find_network(state, name));
-            found.collect::<Result<Vec<_>, _>>().map_err(refused)?
+            found.collect::<Result<Vec<_>, _>>().map_err(rejected)?
         };
         let networks = networks.iter().map(|network| (&**network).into()).collect();
         view_state.answer(pb::ListNetworksResponse { networks })
@@ -628,7 +628,7 @@ impl pb::control_server::Control for Control {
         let service = match find_service(&state, &request.service) {
             Ok(service) => Some(service.id),
             Err(Rejection::NotFound(_)) if request.removal => request.service.parse().ok(),
-            Err(error) => return Err(refused(error)),
+            Err(error) => return Err(rejected(error)),
         };
         let (sender, receiver) = mpsc::channel(16);
         match service {
@@ -658,7 +658,7 @@ impl pb::control_server::Control for Control {
                 logs::check(&task, worker)?;
                 LogTarget::Task(task.id)
             }
-            Err(error) => return Err(refused(error)),
+            Err(error) => return Err(rejected(error)),
         };
         let dialer = self.dialer()?;
         let view = self.cluster()?.view().clone();

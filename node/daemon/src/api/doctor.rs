@@ -23,7 +23,7 @@ const LOST_MIN: u64 = 3;
 struct NodeResult {
     node: Arc<Node>,
     /// The node's response, with the leader's time when it arrived.
-    result: Result<(pb::PeersAnswer, u64), String>,
+    result: Result<(pb::PeersResponse, u64), String>,
 }
 
 impl Control {
@@ -61,7 +61,7 @@ async fn measure(dialer: &Dialer, polled: &[NodeResult], report: &mut pb::Doctor
                 let request = pb::ThroughputRequest { node: to.clone() };
                 let response =
                     fan_out::one(dialer, node, |mut agent| async move { agent.throughput(request).await });
-                let failed = |error| pb::ThroughputAnswer { error, ..Default::default() };
+                let failed = |error| pb::ThroughputResponse { error, ..Default::default() };
                 (from, to, response.await.unwrap_or_else(failed))
             })
         });
@@ -102,15 +102,15 @@ fn report(polled: &[NodeResult], mtu: u32) -> pb::DoctorReport {
         };
         match &polled.result {
             Err(why) => {
-                node_report.trouble = format!(
+                node_report.problem = format!(
                     "does not respond to the managers at {}: {why}\nhelp: check that the machine is up and that `rswarm daemon` is running on it",
                     polled.node.addr
                 );
             }
             Ok((response, now)) => {
                 let own = [clock_problem(response.at_ms, *now), restart_problem(response.restarts)];
-                let problems = own.into_iter().filter(|trouble| !trouble.is_empty());
-                node_report.trouble = problems.chain(response.troubles.clone()).collect::<Vec<_>>().join("\n");
+                let problems = own.into_iter().filter(|problem| !problem.is_empty());
+                node_report.problem = problems.chain(response.problems.clone()).collect::<Vec<_>>().join("\n");
                 node_report.peers = response.peers.iter().map(|peer| pair(peer, &by_id, mtu)).collect();
             }
         }
@@ -147,7 +147,7 @@ fn pair(peer: &pb::OverlayPeer, by_id: &BTreeMap<String, &NodeResult>, mtu: u32)
     pb::PairReport {
         peer: Some(peer.clone()),
         hostname: other.map(|other| other.node.hostname.clone()).unwrap_or_default(),
-        trouble: pair_problem(peer, is_responsive, mtu),
+        problem: pair_problem(peer, is_responsive, mtu),
         throughput: None,
     }
 }
@@ -155,8 +155,8 @@ fn pair(peer: &pb::OverlayPeer, by_id: &BTreeMap<String, &NodeResult>, mtu: u32)
 /// The problem between two nodes, if any. `is_responsive` is whether the peer responds to the managers.
 fn pair_problem(peer: &pb::OverlayPeer, is_responsive: bool, mtu: u32) -> String {
     let addr = &peer.addr;
-    let refused = peer.error.contains("certificate");
-    if refused && !(peer.connected && peer.answered > 0) {
+    let rejected = peer.error.contains("certificate");
+    if rejected && !(peer.connected && peer.answered > 0) {
         return format!(
             "the certificate was rejected: {}\nhelp: compare the clocks of both nodes; a node that was removed must join again",
             peer.error
@@ -239,11 +239,11 @@ mod tests {
         assert!(node_report(|peer| peer.packets_lost = 11, true).starts_with("packet loss: 11 of 110"));
         let both = node_report(|peer| (peer.packets_lost, peer.packet_max) = (4, 1162), true);
         assert!(both.starts_with("packet loss") && both.contains("--mtu 1162"), "{both}");
-        let refused = |peer: &mut pb::OverlayPeer| {
+        let rejected = |peer: &mut pb::OverlayPeer| {
             peer.connected = false;
             peer.error = "the cryptographic handshake failed: invalid peer certificate: Expired".into();
         };
-        assert!(node_report(refused, true).contains("compare the clocks"));
+        assert!(node_report(rejected, true).contains("compare the clocks"));
     }
 
     #[test]

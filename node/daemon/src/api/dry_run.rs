@@ -1,12 +1,12 @@
 //! Dry runs of requests, and saved plans, which are applied only if their outcome has not changed.
 
-use super::control::{self, Control, refused};
+use super::control::{self, Control, rejected};
 use super::insight::DecisionInputs;
 use super::{contents, set, set_images};
 use prost::Message;
 use rswarm_control::PayloadId;
 use rswarm_control::admission::{
-    Answer, DeclaredSet, Request as AdmissionRequest, find_content, find_release, find_service,
+    RequestResult, DeclaredSet, Request as AdmissionRequest, find_content, find_release, find_service,
 };
 use rswarm_control::dry_run::{self, Outcome, simulate};
 use rswarm_control::state::{State, UNREFERENCED_PAYLOAD_TTL};
@@ -76,10 +76,10 @@ impl Control {
         }
         let before = self.cluster()?.state();
         let set = declared(&operation, &before);
-        let (answer, state, commit) = self.commit(None, operation).await?;
+        let (reply, state, commit) = self.commit(None, operation).await?;
         let mut response = pb::ApplyPlanResponse::default();
-        match answer {
-            Answer::Service(id) => {
+        match reply {
+            RequestResult::Service(id) => {
                 if let Some(service) = state.service(id) {
                     response.name.clone_from(&service.spec.name);
                     response.service = Some(pb::UpdateServiceResponse {
@@ -92,21 +92,21 @@ impl Control {
                     });
                 }
             }
-            Answer::Node(id) => {
+            RequestResult::Node(id) => {
                 response.name = state.node(id).map(|node| node.hostname.clone()).unwrap_or_default()
             }
-            Answer::Done => match set {
+            RequestResult::Done => match set {
                 Some(set) => {
                     response.set = Some(set::answer(&before, &state, commit, &set));
                     response.name = set.owner;
                 }
                 None => "cluster".clone_into(&mut response.name),
             },
-            Answer::Content(id) => {
+            RequestResult::Content(id) => {
                 response.name = state.content(id).map(|content| content.name.clone()).unwrap_or_default();
                 response.content = Some(contents::updated(&before, &state, id));
             }
-            Answer::Network(_) | Answer::Payload(_) | Answer::Session { .. } => {}
+            RequestResult::Network(_) | RequestResult::Payload(_) | RequestResult::Session { .. } => {}
         }
         Ok(response)
     }
@@ -128,7 +128,7 @@ impl Control {
                 Ok(warnings)
             }
             Some(What::UpdateService(update)) => {
-                let before = find_service(&state, &update.service).map_err(refused)?;
+                let before = find_service(&state, &update.service).map_err(rejected)?;
                 let mut spec = control::spec(update.spec.take())?;
                 let mut warnings = self.pin(origin_node, &mut spec, Some(&before.spec)).await?.warnings;
                 warnings.extend(volumes::missed(&state, &spec, Some(&before.spec)));
@@ -140,7 +140,7 @@ impl Control {
                 Ok(warnings)
             }
             Some(What::RollbackService(rollback)) => {
-                let before = find_service(&state, &rollback.service).map_err(refused)?;
+                let before = find_service(&state, &rollback.service).map_err(rejected)?;
                 rollback.service = before.id.to_string();
                 if rollback.to == 0 {
                     rollback.to = before.previous.last().map_or(0, |former| former.number);
@@ -163,12 +163,12 @@ impl Control {
             }
             Some(What::RollbackSet(rollback)) => {
                 let to = Some(rollback.to).filter(|to| *to != 0);
-                rollback.to = find_release(&state, &rollback.owner, to).map_err(refused)?.number;
+                rollback.to = find_release(&state, &rollback.owner, to).map_err(rejected)?.number;
                 Ok(Vec::new())
             }
             Some(What::UpdateContent(update)) => {
                 let kind = contents::kind(update.kind())?;
-                update.content = find_content(&state, kind, &update.content).map_err(refused)?.id.to_string();
+                update.content = find_content(&state, kind, &update.content).map_err(rejected)?.id.to_string();
                 update.version = 0;
                 Ok(Vec::new())
             }
@@ -288,10 +288,10 @@ fn bytes(operation: &AdmissionRequest, state: &State) -> Vec<(String, PayloadId)
 async fn run_simulation(
     decision_inputs: DecisionInputs,
     operation: AdmissionRequest,
-) -> Result<(Outcome, Answer), Status> {
+) -> Result<(Outcome, RequestResult), Status> {
     let played = crate::background::spawn_blocking(move || {
         simulate(&decision_inputs.state, &operation, decision_inputs.now)
     })
     .await;
-    played.map_err(|error| Status::internal(format!("the dry run failed: {error}")))?.map_err(refused)
+    played.map_err(|error| Status::internal(format!("the dry run failed: {error}")))?.map_err(rejected)
 }

@@ -10,7 +10,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, FutureExt as _, join_all};
 use futures_util::stream::FuturesUnordered;
 use rswarm_containers::image::{NotFound, Reference, ResolvedImage, StoredImage, is_builtin};
-use rswarm_control::images::{Answer, Choice, LocalImage, Pinned, Unknown, choose};
+use rswarm_control::images::{RegistryResponse, Choice, LocalImage, Pinned, Unknown, choose};
 use rswarm_control::model::{ContainerSpec, Node, NodeStatus, Platform, Role, ServiceSpec};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::agent_client::AgentClient;
@@ -116,21 +116,21 @@ impl Control {
         &self,
         origin_node: &str,
         name: &str,
-    ) -> Result<pb::LookUpAnswer, tonic::Status> {
+    ) -> Result<pb::LookUpResponse, tonic::Status> {
         let reference: Reference = match name.parse() {
             Ok(reference) => reference,
             Err(error) => return Err(tonic::Status::invalid_argument(error.to_string())),
         };
         if is_builtin(&reference) {
-            return Ok(pb::LookUpAnswer::default());
+            return Ok(pb::LookUpResponse::default());
         }
         Ok(match self.choose_image(origin_node, &ContainerSpec::new(name), &reference).await {
             Ok(Choice { image: Pinned { digest, platforms }, .. }) => {
                 let platforms = platforms.iter().map(Into::into).collect();
-                pb::LookUpAnswer { digest, platforms, ..Default::default() }
+                pb::LookUpResponse { digest, platforms, ..Default::default() }
             }
-            Err(Unknown::NotFound(why)) => pb::LookUpAnswer { why, lacks: true, ..Default::default() },
-            Err(Unknown::RegistryUnavailable(why)) => pb::LookUpAnswer { why, ..Default::default() },
+            Err(Unknown::NotFound(why)) => pb::LookUpResponse { why, lacks: true, ..Default::default() },
+            Err(Unknown::RegistryUnavailable(why)) => pb::LookUpResponse { why, ..Default::default() },
         })
     }
 
@@ -145,21 +145,21 @@ impl Control {
             Err(_) => Vec::new(),
         };
         let held = managers.iter().map(|manager| self.held(origin_node, manager, &container.image));
-        let (answer, held) = tokio::join!(self.answer(origin_node, &managers, reference), join_all(held));
-        choose(&container.image, answer, held.into_iter().flatten().collect())
+        let (response, held) = tokio::join!(self.answer(origin_node, &managers, reference), join_all(held));
+        choose(&container.image, response, held.into_iter().flatten().collect())
     }
 
     /// Queries the registry from the originating manager. If that does not find the image, queries it from the other
     /// managers, which may have credentials or a route that the first one lacks.
-    async fn answer(&self, origin_node: &str, managers: &[Arc<Node>], reference: &Reference) -> Answer {
+    async fn answer(&self, origin_node: &str, managers: &[Arc<Node>], reference: &Reference) -> RegistryResponse {
         let is_first = |manager: &&Arc<Node>| manager.id.to_string() == origin_node;
-        let mut pending: FuturesUnordered<BoxFuture<'_, Answer>> = FuturesUnordered::new();
-        let mut message = Answer::None("no manager could query the registry".into());
+        let mut pending: FuturesUnordered<BoxFuture<'_, RegistryResponse>> = FuturesUnordered::new();
+        let mut message = RegistryResponse::None("no manager could query the registry".into());
         if let Some(first) = managers.iter().find(is_first) {
             pending.push(self.query_registry(first, reference).boxed());
             match tokio::time::timeout(FAN_OUT_DELAY, pending.next()).await {
-                Ok(Some(answer @ Answer::Has { .. })) => return answer,
-                Ok(Some(answer)) => message = answer,
+                Ok(Some(response @ RegistryResponse::Has { .. })) => return response,
+                Ok(Some(response)) => message = response,
                 Ok(None) | Err(_) => {}
             }
         }
@@ -169,21 +169,21 @@ impl Control {
                 .filter(|manager| !is_first(manager))
                 .map(|at| self.query_registry(at, reference).boxed()),
         );
-        while let Some(answer) = pending.next().await {
-            match answer {
-                Answer::Has { .. } => return answer,
-                Answer::Lacks(_) if !matches!(message, Answer::Lacks(_)) => message = answer,
+        while let Some(response) = pending.next().await {
+            match response {
+                RegistryResponse::Has { .. } => return response,
+                RegistryResponse::Lacks(_) if !matches!(message, RegistryResponse::Lacks(_)) => message = response,
                 _ => {}
             }
         }
         message
     }
 
-    async fn query_registry(&self, manager: &Node, reference: &Reference) -> Answer {
+    async fn query_registry(&self, manager: &Node, reference: &Reference) -> RegistryResponse {
         let node = manager.id.to_string();
         if node == (self.me)() {
             let Some(host_services) = (self.host_services)() else {
-                return Answer::None("this node is leaving the cluster".into());
+                return RegistryResponse::None("this node is leaving the cluster".into());
             };
             let registries = match self.cluster() {
                 Ok(cluster) => registry_credentials::with_state(
@@ -195,26 +195,26 @@ impl Control {
             };
             return match host_services.images.look_up(reference, &registries).await {
                 Ok(ResolvedImage { digest, platforms, host }) => {
-                    Answer::Has { image: Pinned { digest: digest.to_string(), platforms }, host }
+                    RegistryResponse::Has { image: Pinned { digest: digest.to_string(), platforms }, host }
                 }
-                Err(NotFound { lacks: true, error_message: message }) => Answer::Lacks(message),
-                Err(NotFound { error_message: message, .. }) => Answer::None(message),
+                Err(NotFound { lacks: true, error_message: message }) => RegistryResponse::Lacks(message),
+                Err(NotFound { error_message: message, .. }) => RegistryResponse::None(message),
             };
         }
-        let failure = |why: &str| Answer::None(format!("manager {} {why}", manager.hostname));
+        let failure = |why: &str| RegistryResponse::None(format!("manager {} {why}", manager.hostname));
         let channel =
             self.dialer().ok().and_then(|dialer| dialer.channel(&node, &manager.addr, Purpose::Calls).ok());
         let Some(channel) = channel else { return failure("is unreachable") };
         let mut registries = RegistriesClient::new(channel);
         let request = pb::LookUpRequest { name: reference.to_string() };
         match tokio::time::timeout(REGISTRY_LOOKUP_TIMEOUT, registries.look_up(request)).await {
-            Ok(Ok(answer)) => {
-                let pb::LookUpAnswer { digest, platforms, host, why, lacks } = answer.into_inner();
+            Ok(Ok(response)) => {
+                let pb::LookUpResponse { digest, platforms, host, why, lacks } = response.into_inner();
                 let platforms = platforms.into_iter().map(Into::into).collect();
                 match (digest.is_empty(), lacks) {
-                    (false, _) => Answer::Has { image: Pinned { digest, platforms }, host },
-                    (true, true) => Answer::Lacks(why),
-                    (true, false) => Answer::None(why),
+                    (false, _) => RegistryResponse::Has { image: Pinned { digest, platforms }, host },
+                    (true, true) => RegistryResponse::Lacks(why),
+                    (true, false) => RegistryResponse::None(why),
                 }
             }
             // An older manager does not implement this call.
@@ -233,11 +233,11 @@ impl Control {
         } else {
             let channel = self.dialer().ok()?.channel(&node, &manager.addr, Purpose::Calls).ok()?;
             let request = pb::FindImageRequest { name: name.to_owned() };
-            let answer =
+            let response =
                 tokio::time::timeout(LOCAL_LOOKUP_TIMEOUT, AgentClient::new(channel).find_image(request))
                     .await;
-            let pb::FindImageAnswer { digest, os, architecture, by_service } =
-                answer.ok()?.ok()?.into_inner();
+            let pb::FindImageResponse { digest, os, architecture, by_service } =
+                response.ok()?.ok()?.into_inner();
             StoredImage { digest: digest.parse().ok()?, os, architecture, by_service }
         };
         let StoredImage { digest, os, architecture: arch, by_service } = local;

@@ -1,7 +1,7 @@
 //! Diagnostics: explains the state of services, tasks and nodes, and performs dry runs. The leader serves these
 //! calls, because only it receives the nodes' heartbeats.
 
-use super::control::{Control, refused};
+use super::control::{Control, rejected};
 use crate::clock;
 use crate::rpc::Reply;
 use rswarm_control::admission::find_any;
@@ -36,7 +36,7 @@ impl pb::insight_server::Insight for Control {
     async fn why(&self, request: Request<pb::WhyRequest>) -> Reply<pb::Explanation> {
         let pb::WhyRequest { of, r#type } = request.into_inner();
         let DecisionInputs { state, heard, now } = self.decision_inputs().await?;
-        let about = find_any(&state, &of, &r#type).map_err(refused)?;
+        let about = find_any(&state, &of, &r#type).map_err(rejected)?;
         // On a large cluster this takes milliseconds, which must not delay other calls.
         let response = crate::background::spawn_blocking(move || explain(&state, &heard, now, about)).await;
         let response = response.map_err(|error| Status::internal(format!("cannot explain: {error}")))?;
@@ -66,7 +66,7 @@ impl pb::insight_server::Insight for Control {
         self.measure(request.into_inner()).await.map(Response::new)
     }
 
-    async fn look_up_image(&self, request: Request<pb::LookUpRequest>) -> Reply<pb::LookUpAnswer> {
+    async fn look_up_image(&self, request: Request<pb::LookUpRequest>) -> Reply<pb::LookUpResponse> {
         let origin_node = self.origin_node(&request);
         self.look_up(&origin_node, &request.into_inner().name).await.map(Response::new)
     }

@@ -9,7 +9,7 @@ use crate::rpc::access::{self, Peer};
 use crate::rpc::forward::{self, CALLER};
 use anyhow::Result;
 use rswarm_containers::wall_clock;
-use rswarm_control::admission::{self, Answer};
+use rswarm_control::admission::{self, RequestResult};
 use rswarm_control::model::{Availability, Cluster, Node, Secret};
 use rswarm_control::state::RequestId;
 use rswarm_proto::Problem;
@@ -99,8 +99,8 @@ async fn admit(
             .try_into()
             .map_err(|error| Status::invalid_argument(format!("description.{error}")))?,
     });
-    let (answer, _) = manager.cluster().admit_once(request_id, &join).await?;
-    let Answer::Node(id) = answer else { return Err(Status::internal("the join did not create a node")) };
+    let (response, _) = manager.cluster().admit_once(request_id, &join).await?;
+    let RequestResult::Node(id) = response else { return Err(Status::internal("the join did not create a node")) };
     let state = manager.cluster().state();
     state.node(id).cloned().ok_or_else(|| Status::internal("the node was removed right after it joined"))
 }
@@ -134,7 +134,7 @@ fn issue(manager: &Manager, node: &Node, csr_pem: &str) -> Result<pb::IssueCerti
         role: pb::Role::from(node.role).into(),
         raft_id: node.raft.map_or(0, |member_id| member_id.0),
         managers: list.managers,
-        incarnation: list.incarnation,
+        epoch: list.epoch,
         addr: node.addr.clone(),
         cross_pem: cross_pem.unwrap_or_default(),
         roots: Some(roots(cluster)),

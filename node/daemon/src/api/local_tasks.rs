@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 /// A copy of the state with the reports of this node that no leader has recorded yet.
 pub(super) fn with_local_reports(state: Arc<State>, member: &Member) -> Arc<State> {
-    let is_news = |report: &Report| state.task(report.task).is_some_and(|task| report.is_news(task));
-    let changes: Vec<Change> = reports(member).filter(is_news).map(Change::Report).collect();
+    let is_change = |report: &Report| state.task(report.task).is_some_and(|task| report.is_change(task));
+    let changes: Vec<Change> = reports(member).filter(is_change).map(Change::Report).collect();
     if changes.is_empty() {
         return state;
     }

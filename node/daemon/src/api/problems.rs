@@ -34,7 +34,7 @@ pub(super) fn found(member: &Member, messages: &[String], leaderless: Option<Tim
         );
     }
     all.extend(own_conditions(member, me(), leaderless.is_none()));
-    let messages = messages.iter().map(|words| membership_problem(me(), words, leaderless)).collect();
+    let messages = messages.iter().map(|message| membership_problem(me(), message, leaderless)).collect();
     with_membership_problems(messages, Problems::of(all))
 }
 
@@ -67,10 +67,10 @@ fn with_membership_problems(messages: Vec<Problem>, mut found: Problems) -> Prob
     found
 }
 
-fn membership_problem(subject: Subject, words: &str, since: Option<Timestamp>) -> Problem {
+fn membership_problem(subject: Subject, message: &str, since: Option<Timestamp>) -> Problem {
     let severity = if since.is_some() { Severity::Outage } else { Severity::Degraded };
-    let (words, command) = (words.to_owned(), "rswarm status".into());
-    Problem { severity, kind: Kind::Membership, subject, since, words, command }
+    let (message, command) = (message.to_owned(), "rswarm status".into());
+    Problem { severity, kind: Kind::Membership, subject, since, message, command }
 }
 
 fn expiring(subject: Subject, cert_pem: &str) -> Option<Problem> {
@@ -86,7 +86,7 @@ fn panic_problem(subject: Subject, panic: &supervisor::Panic) -> Problem {
         kind: Kind::Panic,
         subject,
         since: Some(Timestamp(*first_ms)),
-        words: format!(
+        message: format!(
             "{} {times} in `{part}`, which was restarted: {message} ({place})",
             supervisor::PANICKED
         ),
@@ -96,33 +96,33 @@ fn panic_problem(subject: Subject, panic: &supervisor::Panic) -> Problem {
 
 /// A panic that another node reported when it last opened a session.
 fn remote_panic_problem(node: &Node) -> Option<Problem> {
-    let words = node.description.warnings.iter().find(|words| words.starts_with(supervisor::PANICKED))?;
+    let message = node.description.warnings.iter().find(|message| message.starts_with(supervisor::PANICKED))?;
     Some(Problem {
         severity: Severity::Warning,
         kind: Kind::Panic,
         subject: Subject::Node(node.hostname.clone(), node.id),
         since: None,
-        words: format!("{words}; the component that panicked was restarted"),
+        message: format!("{message}; the component that panicked was restarted"),
         command: format!("rswarm node inspect {}", node.hostname),
     })
 }
 
 /// Adds the problems to the status response.
 pub(super) fn add_to_status(found: &Problems, response: &mut pb::StatusResponse) {
-    let to_message = |problem: &Problem| pb::Trouble {
+    let to_message = |problem: &Problem| pb::Problem {
         kind: problem.kind.word().into(),
         severity: problem.severity.word().into(),
         of: problem.subject.what().into(),
         name: problem.subject.name().into(),
         id: problem.subject.id(),
-        words: problem.words.clone(),
+        message: problem.message.clone(),
         since_ms: problem.since.map_or(0, |since| since.0),
         command: problem.command.clone(),
     };
-    response.troubles = found.listed.iter().map(to_message).collect();
+    response.problem_details = found.listed.iter().map(to_message).collect();
     let count =
         |(kind, count): (&Kind, &usize)| (kind.word().into(), u32::try_from(*count).unwrap_or(u32::MAX));
-    response.trouble_counts = found.counts.iter().map(count).collect();
+    response.problem_counts = found.counts.iter().map(count).collect();
 }
 
 #[cfg(test)]
@@ -136,7 +136,7 @@ mod tests {
             kind,
             subject: Subject::Cluster,
             since: None,
-            words: words.into(),
+            message: words.into(),
             command: String::new(),
         };
         let messages = |words| membership_problem(Subject::Cluster, words, None);
@@ -146,13 +146,13 @@ mod tests {
             of(Severity::Outage, Kind::CrashLoop, "loop"),
         ]);
         let found = with_membership_problems(vec![messages("z first"), messages("a second")], found);
-        let words: Vec<&str> = found.listed.iter().map(|problem| problem.words.as_str()).collect();
+        let words: Vec<&str> = found.listed.iter().map(|problem| problem.message.as_str()).collect();
         assert_eq!(words, ["loop", "z first", "a second", "lost", "panic"]);
         let mut response = pb::StatusResponse::default();
         add_to_status(&found, &mut response);
-        assert_eq!(response.trouble_counts["membership"], 2);
+        assert_eq!(response.problem_counts["membership"], 2);
         assert_eq!(
-            (response.troubles[0].kind.as_str(), response.troubles[0].severity.as_str()),
+            (response.problem_details[0].kind.as_str(), response.problem_details[0].severity.as_str()),
             ("crash-loop", "outage")
         );
     }

@@ -20,7 +20,7 @@ pub struct Advice {
     /// The problems, worst first.
     pub problems: Vec<String>,
     /// The fixes, one step each.
-    pub cures: Vec<String>,
+    pub remedies: Vec<String>,
 }
 
 const LEADERLESS_IMPACT: &str = "running containers keep their networks and published ports; without a leader nothing is \
@@ -39,7 +39,7 @@ pub fn without_leader(voters: &[Voter], leaderless: Duration) -> Advice {
             "no leader for {since}, although {reachable} of {all} managers can reach each other and the quorum is \
             {needed}; they should elect one within seconds"
         );
-        return Advice { problems: vec![problem, LEADERLESS_IMPACT.into()], cures: Vec::new() };
+        return Advice { problems: vec![problem, LEADERLESS_IMPACT.into()], remedies: Vec::new() };
     }
     let mut problems = vec![format!(
         "no leader for {since}: {reachable} of {all} managers are reachable from this node, but a quorum of {needed} must \
@@ -57,7 +57,7 @@ pub fn without_leader(voters: &[Voter], leaderless: Duration) -> Advice {
         (all, back) if back == all.len() => all.join(" and "),
         (all, back) => format!("{back} of {}", all.join(", ")),
     };
-    let cures = vec![
+    let remedies = vec![
         format!(
             "bring back {wanted}: start the machine or its daemon (`systemctl start rswarm`), or repair the network; \
             the cluster then recovers automatically"
@@ -67,7 +67,7 @@ pub fn without_leader(voters: &[Voter], leaderless: Duration) -> Advice {
         manager, with its current state; run `rswarm rejoin` on any manager that comes back later"
             .into(),
     ];
-    Advice { problems, cures }
+    Advice { problems, remedies }
 }
 
 /// The messages for a worker that has not heard from a leader for this long; `None` if it never has.
@@ -82,19 +82,19 @@ pub fn without_contact(managers: &[Voter], stale_for: Option<Duration>) -> Advic
         None => format!("manager {} responds, but has no leader either", manager.name),
     }));
     let all = managers.len();
-    let mut cures = vec![format!(
+    let mut remedies = vec![format!(
         "bring managers back until more than half of the {all} are online and reach each other; this node then \
          finds the leader automatically; run `rswarm status` on a manager for details"
     )];
     if managers.iter().any(|manager| manager.missing.is_some()) {
-        cures.push(ADDRESS_CHANGE_FIX.into());
-        cures.push(
+        remedies.push(ADDRESS_CHANGE_FIX.into());
+        remedies.push(
             "only if more than half of the managers are permanently lost: run `rswarm init --force-new-cluster` on a \
             surviving manager"
                 .into(),
         );
     }
-    Advice { problems, cures }
+    Advice { problems, remedies }
 }
 
 fn seconds(time: Duration) -> String {
@@ -119,16 +119,16 @@ mod tests {
         missing.iter().enumerate().map(voter).collect()
     }
 
-    fn check(words: &Advice, expected: &Expect) {
+    fn check(message: &Advice, expected: &Expect) {
         let list = |lines: &[String]| lines.iter().map(|line| format!("- {line}\n")).collect::<String>();
-        expected.assert_eq(&format!("{}={}", list(&words.problems), list(&words.cures)));
+        expected.assert_eq(&format!("{}={}", list(&message.problems), list(&message.remedies)));
     }
 
     #[test]
     fn the_last_of_three_managers_names_the_missing_ones_and_both_cures() {
-        let words = without_leader(&voters(&[None, Some(12), Some(300)]), Duration::from_secs(11));
+        let message = without_leader(&voters(&[None, Some(12), Some(300)]), Duration::from_secs(11));
         check(
-            &words,
+            &message,
             &expect![[r#"
                 - no leader for 11 s: 1 of 3 managers are reachable from this node, but a quorum of 2 must be online and reach each other
                 - manager n2 (10.0.0.2:2377) has been unreachable for 12 s
@@ -143,15 +143,15 @@ mod tests {
 
     #[test]
     fn an_election_is_no_reason_to_type_anything() {
-        let words = without_leader(&voters(&[None, None, Some(2)]), Duration::from_secs(2));
-        assert!(words.cures.is_empty() && words.problems[0].contains("2 of 3"), "{words:?}");
+        let message = without_leader(&voters(&[None, None, Some(2)]), Duration::from_secs(2));
+        assert!(message.remedies.is_empty() && message.problems[0].contains("2 of 3"), "{message:?}");
     }
 
     #[test]
     fn all_managers_that_are_needed_are_named() {
         let wanted = |missing: &[Option<u64>]| {
-            let words = without_leader(&voters(missing), Duration::from_secs(9));
-            words.cures[0].split(':').next().unwrap_or_default().to_owned()
+            let message = without_leader(&voters(missing), Duration::from_secs(9));
+            message.remedies[0].split(':').next().unwrap_or_default().to_owned()
         };
         assert_eq!(wanted(&[None, Some(9)]), "bring back n2");
         assert_eq!(wanted(&[None, Some(9), Some(9), Some(9), Some(9)]), "bring back 2 of n2, n3, n4, n5");
@@ -160,9 +160,9 @@ mod tests {
 
     #[test]
     fn a_worker_says_which_managers_answer() {
-        let words = without_contact(&voters(&[None, Some(7)]), Some(Duration::from_secs(8)));
+        let message = without_contact(&voters(&[None, Some(7)]), Some(Duration::from_secs(8)));
         check(
-            &words,
+            &message,
             &expect![[r#"
                 - this node has not heard from a leader for 8 s; containers that exit are not restarted
                 - manager n1 responds, but has no leader either

@@ -24,7 +24,7 @@ impl Local {
             request.advertise_addr.is_empty() || crate::config::same_address(&request.advertise_addr, &addr),
             "this manager keeps its address, {addr}; omit --advertise-addr"
         );
-        let incarnation = member.force_new_cluster().await?;
+        let epoch = member.force_new_cluster().await?;
         let manager = member.manager().context("this manager has stopped")?;
         let state = manager.cluster().state();
         let cluster = state.cluster().context("the cluster is not initialized")?;
@@ -35,7 +35,7 @@ impl Local {
             worker_token,
             manager_token,
             addr,
-            incarnation: incarnation.0,
+            epoch: epoch.0,
             warnings: Vec::new(),
         })
     }
@@ -66,7 +66,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Looks for the cluster at other addresses. A manager's log is discarded only if the manager that responds there is
 /// in a later cluster epoch.
 async fn rejoin_at(member: &Member, addrs: &[String]) -> Result<()> {
-    if member.refused().is_some() {
+    if member.rejected().is_some() {
         member.agent().look_at(addrs)?;
         return member.rejoin().await;
     }

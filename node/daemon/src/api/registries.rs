@@ -27,7 +27,7 @@ pub fn server(
 
 #[tonic::async_trait]
 impl Registries for RegistryService {
-    async fn look_up(&self, request: Request<pb::LookUpRequest>) -> Reply<pb::LookUpAnswer> {
+    async fn look_up(&self, request: Request<pb::LookUpRequest>) -> Reply<pb::LookUpResponse> {
         let name: Result<Reference, _> = request.into_inner().name.parse();
         let name = name.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let HostServices { images, registries, .. } = &self.host_services;
@@ -40,10 +40,10 @@ impl Registries for RegistryService {
         let response = match images.look_up(&name, &registries).await {
             Ok(ResolvedImage { digest, platforms, host }) => {
                 let (digest, platforms) = (digest.to_string(), platforms.iter().map(Into::into).collect());
-                pb::LookUpAnswer { digest, platforms, host, ..Default::default() }
+                pb::LookUpResponse { digest, platforms, host, ..Default::default() }
             }
             Err(NotFound { lacks, error_message: message }) => {
-                pb::LookUpAnswer { lacks, why: message, ..Default::default() }
+                pb::LookUpResponse { lacks, why: message, ..Default::default() }
             }
         };
         Ok(Response::new(response))

@@ -85,9 +85,9 @@ pub async fn report(cluster: Cluster, sink: Sink<pb::RotationProgress>) {
         watch.mark_unchanged();
         let now = now(&cluster.state());
         let ended = !now.as_ref().is_ok_and(|now| now.rotating);
-        let is_news = now.as_ref().ok() != last.as_ref();
+        let is_change = now.as_ref().ok() != last.as_ref();
         last = now.as_ref().ok().cloned();
-        let is_gone = (is_news || ended) && sink.send(now).await.is_err();
+        let is_gone = (is_change || ended) && sink.send(now).await.is_err();
         if is_gone || ended {
             return;
         }

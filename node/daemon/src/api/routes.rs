@@ -40,7 +40,7 @@ pub(super) fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb:
         apply(&mut settings, preview)?;
         let update =
             rswarm_control::admission::Request::UpdateSettings { version: None, settings: settings.clone() };
-        rswarm_control::admission::admit(state, &update, state.clock()).map_err(super::control::refused)?;
+        rswarm_control::admission::admit(state, &update, state.clock()).map_err(super::control::rejected)?;
     }
     let (all, (usable, _)) = (http::all_with(state, &settings), host_certificates::all(state));
     let inspector = Inspector::new(state, &settings, &all, &usable, clock::now());
@@ -111,7 +111,7 @@ fn status(
             renew_at_ms: status.renews_at().map_or(0, |at| at.0),
             is_ordered: status.managed.is_some_and(|managed| managed.order.is_some()),
             is_internal: status.managed.is_some_and(|managed| managed.issuer == Issuer::Internal.id(state)),
-            failure: failure.map(|failure| failure.words.clone()).unwrap_or_default(),
+            failure: failure.map(|failure| failure.message.clone()).unwrap_or_default(),
             retry_at_ms: failure.map_or(0, |failure| failure.next_at().0),
         }
     });

@@ -1,6 +1,6 @@
 //! Apply sets (stacks): objects that are created, updated, removed or rolled back together by one request.
 
-use super::control::{Control, is_repeated, refused, request_id};
+use super::control::{Control, is_repeated, rejected, request_id};
 use super::image_digests::ResolvedImages;
 use super::set_images;
 use futures_util::future::try_join_all;
@@ -63,7 +63,7 @@ impl Control {
         // The first attempt already created a release, and its rollback target may have been pruned since.
         let former = match before.releases_of(&owner).pop().filter(|_| repeated) {
             Some(current) => current,
-            None => find_release(&before, &owner, Some(to).filter(|to| *to != 0)).map_err(refused)?,
+            None => find_release(&before, &owner, Some(to).filter(|to| *to != 0)).map_err(rejected)?,
         };
         let operation =
             AdmissionRequest::RollbackSet { owner, to: Some(former.number) }.abandoning_data(abandon_data);
@@ -220,7 +220,7 @@ mod tests {
         let (owner, origin) = ("shop".to_owned(), "x".repeat(SET_BYTES_MAX));
         let refusal =
             read(pb::DeclaredSet { owner, origin, ..Default::default() }).expect_err("it is too large");
-        let words = refusal.message();
-        assert!(words.starts_with("the stack is 1537 KiB, but the limit is 1536 KiB"), "{words}");
+        let message = refusal.message();
+        assert!(message.starts_with("the stack is 1537 KiB, but the limit is 1536 KiB"), "{message}");
     }
 }

@@ -35,10 +35,10 @@ impl Control {
         let mut response = pb::RemoveSetVolumesResponse::default();
         let mut owned: BTreeSet<String> = names.into_iter().collect();
         let mut unreachable: Vec<(Arc<Node>, Kept)> = Vec::new();
-        for (node, answer) in responses {
+        for (node, reply) in responses {
             let kept = |why: String| Kept { node: node.hostname.clone(), why, lost: false };
-            match answer {
-                Ok(pb::RemoveVolumesAnswer { removed, kept: others }) => {
+            match reply {
+                Ok(pb::RemoveVolumesResponse { removed, kept: others }) => {
                     owned.extend(removed.iter().cloned());
                     response.removed.extend(
                         removed.into_iter().map(|name| Removed { node: node.hostname.clone(), name }),

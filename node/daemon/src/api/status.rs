@@ -63,13 +63,13 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
     response.node_id = identity.node;
     response.cluster_id = identity.cluster;
     response.addr = identity.advertise_addr;
-    response.incarnation = rswarm_raft::ClusterEpoch(identity.incarnation).number();
+    response.epoch = rswarm_raft::ClusterEpoch(identity.epoch).number();
     response.role = pb::Role::Worker.into();
     response.clock_offset_ms = clock::offset_ms();
-    if let Some(denial) = member.refused() {
+    if let Some(denial) = member.rejected() {
         response.state = pb::status_response::State::Error.into();
-        response.problems.push(denial.words.clone());
-        response.cures.push(denial.fix.clone());
+        response.problems.push(denial.message.clone());
+        response.remedies.push(denial.fix.clone());
         response.error = denial.to_string();
     }
     if let Some(lost) = member.lost() {
@@ -77,7 +77,7 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
             "this manager has lost its Raft log ({lost}) and does not vote; it will be restored from the other \
             managers as soon as they have a leader"
         ));
-        response.cures.push(format!(
+        response.remedies.push(format!(
             "if there are other managers, bring more than half of them online; if there are none, the cluster state \
             is lost, and {FORCE_LEAVE_HINT}"
         ));
@@ -108,10 +108,10 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
     let leaderless = Some(Timestamp(response.leaderless_since_ms)).filter(|since| since.0 != 0);
     problems::add_to_status(&problems::found(&member, &response.problems, leaderless), &mut response);
     // Clients of the first release show only these plain messages.
-    let of_hosts = response.troubles.iter().filter(|problem| Kind::of(&problem.kind) >= Some(Kind::Disk));
+    let of_hosts = response.problem_details.iter().filter(|problem| Kind::of(&problem.kind) >= Some(Kind::Disk));
     let of_hosts = of_hosts.map(|problem| match problem.name.as_str() {
-        "" => problem.words.clone(),
-        name => format!("node {name}: {}", problem.words),
+        "" => problem.message.clone(),
+        name => format!("node {name}: {}", problem.message),
     });
     response.problems.extend(of_hosts.collect::<Vec<_>>());
     if let Some(state) = manager.map(|manager| manager.cluster().state()) {
@@ -160,7 +160,7 @@ fn node_status(member: &Member, response: &mut pb::StatusResponse) {
     }
     let advice = quorum::without_contact(&voters, stale_for);
     response.problems.extend(advice.problems);
-    response.cures.extend(advice.cures);
+    response.remedies.extend(advice.remedies);
 }
 
 /// Marks managers that accept no log entries as unreachable, even if they respond to other calls.
@@ -173,7 +173,7 @@ fn mark_behind(member: &Member, response: &mut pb::StatusResponse) {
                 "manager {} is not replicating: it has accepted no Raft log entries for {seconds} s",
                 manager.hostname
             ));
-            response.cures.push(format!(
+            response.remedies.push(format!(
                 "check `rswarm status` and the daemon log on {0}; `rswarm network doctor {0}` checks the network path \
                 to it",
                 manager.hostname
@@ -254,7 +254,7 @@ fn manager_status(
         );
         let advice = quorum::without_leader(&voters, leaderless);
         response.problems.extend(advice.problems);
-        response.cures.extend(advice.cures);
+        response.remedies.extend(advice.remedies);
     }
 }
 
@@ -270,7 +270,7 @@ fn disk_problems(manager: &Manager, state: &State, response: &mut pb::StatusResp
             .problems
             .push(format!("this manager does not vote, because its Raft log has failed: {reason}"));
         response
-            .cures
+            .remedies
             .push("check the disk; the Raft log is reopened automatically once it works again".into());
     }
     if let Some(full) = log.full() {
@@ -280,12 +280,12 @@ fn disk_problems(manager: &Manager, state: &State, response: &mut pb::StatusResp
             full.dir.display(),
             full.wanted >> 20
         ));
-        response.cures.push(FREE_DISK_HINT.into());
+        response.remedies.push(FREE_DISK_HINT.into());
     }
     for member in log.full_members().iter().filter(|id| **id != raft.id).filter_map(|id| raft.member(*id)) {
         let name = hostname(state, &member.node).unwrap_or_else(|| member.node.clone());
         response.problems.push(format!("manager {name} ({}) has no room for its log", member.addr));
-        response.cures.push(format!("on {name}, see `rswarm status`, and {FREE_DISK_HINT}"));
+        response.remedies.push(format!("on {name}, see `rswarm status`, and {FREE_DISK_HINT}"));
     }
 }
 
@@ -301,23 +301,23 @@ fn node_problems(state: &State, response: &mut pb::StatusResponse) {
                 rotation.moved,
                 rotation.nodes
             ));
-            response.cures.push(
+            response.remedies.push(
                 "bring those nodes back, remove them with `rswarm node rm --force`, or finish the rotation without \
                  them with `rswarm ca --finish`"
                     .into(),
             );
         }
     }
-    let brake = liveness::rescheduling_pause_from_state(state, clock::after(state.clock()));
-    if let Some(brake) = brake.filter(|brake| brake.until.is_none()) {
+    let rescheduling_pause = liveness::rescheduling_pause_from_state(state, clock::after(state.clock()));
+    if let Some(rescheduling_pause) = rescheduling_pause.filter(|rescheduling_pause| rescheduling_pause.until.is_none()) {
         response.problems.push(format!(
             "{} of {} nodes became unresponsive at once, which suggests a network problem rather than machine \
             failures: rescheduling is paused for {} s",
-            brake.silent,
-            brake.nodes,
+            rescheduling_pause.silent,
+            rescheduling_pause.nodes,
             liveness::RESCHEDULING_PAUSE.as_secs()
         ));
-        response.cures.push(
+        response.remedies.push(
             "check the network between this node and the unresponsive nodes; if they are really down, their tasks \
             are rescheduled automatically after that time"
                 .into(),
@@ -328,7 +328,7 @@ fn node_problems(state: &State, response: &mut pb::StatusResponse) {
         for task in left.iter().take(5) {
             response
                 .problems
-                .push(format!("drained node {} still has task {}: {}", node.hostname, task.name, task.words));
+                .push(format!("drained node {} still has task {}: {}", node.hostname, task.name, task.message));
         }
         if left.len() > 5 {
             response.problems.push(format!(

@@ -1,7 +1,7 @@
 //! Requests about running tasks: the leader finds the task, and relays between the client and the task's
 //! node.
 
-use super::control::{Control, refused};
+use super::control::{Control, rejected};
 use crate::rpc::dial::Purpose;
 use crate::rpc::{Reply, Stream};
 use futures_util::{StreamExt, stream};
@@ -10,8 +10,8 @@ use rswarm_control::model::{Observed, Task};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::agent_client::AgentClient;
 use rswarm_proto::v1::enter_input::What as Input;
-use rswarm_proto::v1::enter_open::Door;
-use rswarm_proto::v1::task_ask::What;
+use rswarm_proto::v1::enter_open::StreamKind;
+use rswarm_proto::v1::task_action_request::What;
 use std::sync::Arc;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
@@ -28,7 +28,7 @@ impl Control {
     async fn task_on_node(&self, text: &str, allows_exited: bool) -> Result<TaskConnection, Status> {
         let state = self.fresh().await?;
         let find = if allows_exited { find_started_task } else { find_running_task };
-        let task = find(&state, text).map_err(refused)?;
+        let task = find(&state, text).map_err(rejected)?;
         let node = task.node.and_then(|node| state.node(node));
         let runs = matches!(task.observed, Observed::Starting | Observed::Running);
         let Some(node) = node.filter(|_| runs || allows_exited && task.observed.is_terminal()) else {
@@ -66,7 +66,7 @@ impl pb::tasks_server::Tasks for Control {
             return Err(Status::invalid_argument("the first message must open the stream"));
         };
         // Files can also be copied out of a task that has exited.
-        let allows_exited = matches!(&open.door, Some(Door::Copy(door)) if !door.into);
+        let allows_exited = matches!(&open.stream_kind, Some(StreamKind::Copy(stream_kind)) if !stream_kind.into);
         let mut found = self.task_on_node(&open.task, allows_exited).await?;
         let open = pb::EnterOpen { task: found.task.id.to_string(), ..open };
         let first = pb::EnterInput { what: Some(Input::Open(open)) };
@@ -76,16 +76,16 @@ impl pb::tasks_server::Tasks for Control {
         Ok(Response::new(Box::pin(output.into_inner())))
     }
 
-    async fn ask(&self, request: Request<pb::TaskAsk>) -> Reply<pb::TaskAnswer> {
-        let ask = request.into_inner();
-        let mut found = self.task_on_node(&ask.task, false).await?;
-        let mut ask = pb::TaskAsk { task: found.task.id.to_string(), ..ask };
-        if ask.what() == What::Stop && ask.grace_ns.is_none() {
+    async fn ask(&self, request: Request<pb::TaskActionRequest>) -> Reply<pb::TaskActionResponse> {
+        let query = request.into_inner();
+        let mut found = self.task_on_node(&query.task, false).await?;
+        let mut query = pb::TaskActionRequest { task: found.task.id.to_string(), ..query };
+        if query.what() == What::Stop && query.grace_ns.is_none() {
             let container = found.task.spec.containers.first();
-            ask.grace_ns = container.map(|of| u64::try_from(of.stop_grace.as_nanos()).unwrap_or(u64::MAX));
+            query.grace_ns = container.map(|of| u64::try_from(of.stop_grace.as_nanos()).unwrap_or(u64::MAX));
         }
-        let response = found.agent.ask(ask).await.map_err(|status| found.explain(status))?.into_inner();
+        let response = found.agent.ask(query).await.map_err(|status| found.explain(status))?.into_inner();
         let (task_name, node_name) = (found.task.name(), found.node_name);
-        Ok(Response::new(pb::TaskAnswer { task_name, node_name, ..response }))
+        Ok(Response::new(pb::TaskActionResponse { task_name, node_name, ..response }))
     }
 }

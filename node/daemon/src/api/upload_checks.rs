@@ -86,11 +86,11 @@ pub(super) async fn compare(
 ) -> Result<pb::CompareResponse> {
     let mut last = pb::CompareResponse::default();
     for node in uploads::holders(state, &request.volume) {
-        let ask = async {
+        let query = async {
             let mut client = client(member.dialer(), &node.id.to_string(), &node.addr).await.ok()?;
             tokio::time::timeout(COMPARE_TIMEOUT, client.compare(request.clone())).await.ok()
         };
-        let why = match if node.status.is_lost() { None } else { ask.await } {
+        let why = match if node.status.is_lost() { None } else { query.await } {
             Some(Ok(response)) if response.get_ref().written.is_some() => return Ok(response.into_inner()),
             Some(Ok(response)) => {
                 last = response.into_inner();

@@ -27,13 +27,13 @@ impl Control {
         let nodes = result.into_iter().map(|(node, result)| {
             let node = node.id.to_string();
             match result {
-                Ok(used) => pb::NodeUsage { node, r#use: Some(used), trouble: String::new() },
-                Err(error) => pb::NodeUsage { node, trouble: error, r#use: None },
+                Ok(used) => pb::NodeUsage { node, r#use: Some(used), problem: String::new() },
+                Err(error) => pb::NodeUsage { node, problem: error, r#use: None },
             }
         });
         let down = down.into_iter().map(|node| pb::NodeUsage {
             node: node.id.to_string(),
-            trouble: "the node is down".into(),
+            problem: "the node is down".into(),
             r#use: None,
         });
         Ok(pb::UsageReport { nodes: nodes.chain(down).collect() })

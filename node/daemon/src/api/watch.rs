@@ -101,13 +101,13 @@ fn rollout_progress(
         completed: progress.completed,
         desired: progress.replicas,
         tasks: tasks.into_iter().map(|task| line(state, task)).collect(),
-        words: reason,
+        message: reason,
         failing_task_id: progress
-            .trouble
+            .problem
             .as_ref()
-            .map(|trouble| trouble.task.to_string())
+            .map(|problem| problem.task.to_string())
             .unwrap_or_default(),
-        failing_task: progress.trouble.map(|trouble| trouble.name).unwrap_or_default(),
+        failing_task: progress.problem.map(|problem| problem.name).unwrap_or_default(),
     };
     Some((progress, next.map_or(POLL_INTERVAL, |next| next.since(now).min(POLL_INTERVAL))))
 }
@@ -122,7 +122,7 @@ fn line(state: &State, task: &Task) -> pb::TaskProgress {
             Some(badge) => format!("{} {badge}", task.observed),
             None => task.observed.to_string(),
         },
-        words: task.status_text(),
+        message: task.status_text(),
         serves: task.serves(),
     }
 }

@@ -31,7 +31,7 @@ const FREE_DIVISOR: u64 = 10;
 const FREE_BYTES: u64 = 2 << 30;
 
 /// Keeps images on this machine while it is a manager.
-pub struct Keeper {
+pub struct ImageReplicator {
     images: Arc<Store>,
     registries: Arc<Registries>,
     manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>,
@@ -48,7 +48,7 @@ struct Wanted {
     platform: Platform,
 }
 
-impl Keeper {
+impl ImageReplicator {
     /// Creates a reconciler that retains the images used by services, whenever `manager` returns a running manager.
     pub fn new(
         images: Arc<Store>,

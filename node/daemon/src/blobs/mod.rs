@@ -9,7 +9,7 @@ use crate::identity::ManagerAddr;
 use crate::rpc::dial::{Dialer, Purpose};
 use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, join_all};
-pub use keep::Keeper;
+pub use keep::ImageReplicator;
 use rswarm_containers::image::{BlobPeers, ChunkStream, Digest, DownloadPermit};
 use rswarm_control::ids::NodeId;
 use rswarm_proto::v1 as pb;
@@ -58,14 +58,14 @@ impl Nodes {
 
     /// Queries these nodes for the blob, and returns those that have it.
     async fn holders(&self, digest: &Digest, sources: Vec<pb::BlobPlace>) -> Vec<(String, String)> {
-        let asked = sources.into_iter().map(|source| async move {
+        let requested = sources.into_iter().map(|source| async move {
             let mut client = self.client(&source.node, &source.addr)?;
-            let asked = pb::BlobList { digests: vec![digest.to_string()] };
-            let response = tokio::time::timeout(RESPONSE_TIMEOUT, client.have(asked)).await.ok()?.ok()?;
+            let requested = pb::BlobList { digests: vec![digest.to_string()] };
+            let response = tokio::time::timeout(RESPONSE_TIMEOUT, client.have(requested)).await.ok()?.ok()?;
             let has = response.into_inner().digests.iter().any(|had| had == digest.as_str());
             has.then_some((source.node, source.addr))
         });
-        let mut holders: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+        let mut holders: Vec<_> = join_all(requested).await.into_iter().flatten().collect();
         // Sorted differently on each node, to spread the load.
         holders.sort_by_cached_key(|(node, _)| rank(digest, &format!("{} {node}", self.me)));
         holders.truncate(HOLDERS_MAX);

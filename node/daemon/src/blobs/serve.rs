@@ -61,7 +61,7 @@ fn digest(text: &str) -> Result<Digest, Status> {
 #[tonic::async_trait]
 impl pb::blobs_server::Blobs for Blobs {
     type TurnStream = Stream<pb::BlobPlaces>;
-    type FetchStream = Stream<pb::BlobPiece>;
+    type FetchStream = Stream<pb::BlobChunk>;
 
     async fn turn(&self, request: Request<Streaming<pb::BlobTurn>>) -> Reply<Self::TurnStream> {
         let node = access::node(&request)?;
@@ -157,7 +157,7 @@ impl pb::blobs_server::Blobs for Blobs {
                 let read = file.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut chunk);
                 let chunk = match read {
                     Ok(0) => return,
-                    Ok(_) => Ok(pb::BlobPiece { data: Bytes::from(chunk) }),
+                    Ok(_) => Ok(pb::BlobChunk { data: Bytes::from(chunk) }),
                     Err(error) => Err(Status::data_loss(error.to_string())),
                 };
                 if sender.blocking_send(chunk).is_err() {
@@ -177,7 +177,7 @@ enum Found {
 
 /// Sends a blob while it is still arriving. The stream ends without an error only if the whole blob has the
 /// right digest.
-async fn relay(arriving: IncomingBlob, to: &mpsc::Sender<Result<pb::BlobPiece, Status>>) {
+async fn relay(arriving: IncomingBlob, to: &mpsc::Sender<Result<pb::BlobChunk, Status>>) {
     let IncomingBlob { file, mut so_far } = arriving;
     let (file, mut sent) = (Arc::new(file), 0);
     loop {
@@ -185,7 +185,7 @@ async fn relay(arriving: IncomingBlob, to: &mpsc::Sender<Result<pb::BlobPiece, S
             let _ = to.send(Err(Status::aborted("the source node's own download of the blob failed"))).await;
             return;
         };
-        if available.bytes == sent && !available.whole && to.send(Ok(pb::BlobPiece::default())).await.is_err()
+        if available.bytes == sent && !available.whole && to.send(Ok(pb::BlobChunk::default())).await.is_err()
         {
             return;
         }
@@ -197,7 +197,7 @@ async fn relay(arriving: IncomingBlob, to: &mpsc::Sender<Result<pb::BlobPiece, S
                 file.read_exact_at(&mut chunk, at).map(|()| chunk)
             });
             let chunk = match read.await {
-                Ok(Ok(chunk)) => Ok(pb::BlobPiece { data: Bytes::from(chunk) }),
+                Ok(Ok(chunk)) => Ok(pb::BlobChunk { data: Bytes::from(chunk) }),
                 Ok(Err(error)) => Err(Status::data_loss(error.to_string())),
                 Err(_) => return,
             };
@@ -275,42 +275,42 @@ mod tests {
     async fn an_arriving_blob_is_passed_on_and_ends_only_when_it_is_complete() {
         let bytes: Vec<u8> = (0..2 * CHUNK_BYTES + 7).map(|at| at as u8).collect();
         let (arriving, so_far) = coming(&bytes);
-        let (sender, mut pieces) = mpsc::channel(QUEUE_CAPACITY);
+        let (sender, mut chunks) = mpsc::channel(QUEUE_CAPACITY);
         let passing = tokio::spawn(async move { relay(arriving, &sender).await });
         let mut got = Vec::new();
         for available in [5, CHUNK_BYTES, bytes.len()] {
             so_far.send_replace(BlobProgress { bytes: available as u64, whole: false });
             while got.len() < available {
-                got.extend_from_slice(&pieces.recv().await.unwrap().unwrap().data);
+                got.extend_from_slice(&chunks.recv().await.unwrap().unwrap().data);
             }
         }
         assert_eq!(got, bytes);
-        assert!(pieces.try_recv().is_err(), "it has not ended: nobody has said that it is right");
+        assert!(chunks.try_recv().is_err(), "it has not ended: nobody has said that it is right");
         so_far.send_replace(BlobProgress { bytes: bytes.len() as u64, whole: true });
         drop(so_far);
-        assert!(pieces.recv().await.is_none());
+        assert!(chunks.recv().await.is_none());
         passing.await.unwrap();
     }
 
     #[tokio::test]
     async fn an_interrupted_blob_ends_with_an_error() {
         let (arriving, so_far) = coming(b"part");
-        let (sender, mut pieces) = mpsc::channel(QUEUE_CAPACITY);
+        let (sender, mut chunks) = mpsc::channel(QUEUE_CAPACITY);
         so_far.send_replace(BlobProgress { bytes: 4, whole: false });
         let passing = tokio::spawn(async move { relay(arriving, &sender).await });
-        assert_eq!(pieces.recv().await.unwrap().unwrap().data, b"part"[..]);
+        assert_eq!(chunks.recv().await.unwrap().unwrap().data, b"part"[..]);
         drop(so_far);
-        assert_eq!(pieces.recv().await.unwrap().unwrap_err().code(), tonic::Code::Aborted);
+        assert_eq!(chunks.recv().await.unwrap().unwrap_err().code(), tonic::Code::Aborted);
         passing.await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_waiting_node_learns_that_the_sender_waits_too() {
         let (arriving, so_far) = coming(b"");
-        let (sender, mut pieces) = mpsc::channel(QUEUE_CAPACITY);
+        let (sender, mut chunks) = mpsc::channel(QUEUE_CAPACITY);
         let passing = tokio::spawn(async move { relay(arriving, &sender).await });
-        assert!(pieces.recv().await.unwrap().unwrap().data.is_empty());
-        drop((so_far, pieces));
+        assert!(chunks.recv().await.unwrap().unwrap().data.is_empty());
+        drop((so_far, chunks));
         passing.await.unwrap();
     }
 }

@@ -100,9 +100,9 @@ impl DownloadScheduler {
                 continue;
             }
             let Some(Waiting { node, go, .. }) = blob.waiting.remove(at) else { break };
-            if let Some(asked) = holders.first() {
-                blob.holders.retain(|holder| holder != asked);
-                blob.holders.push_back(*asked);
+            if let Some(requested) = holders.first() {
+                blob.holders.retain(|holder| holder != requested);
+                blob.holders.push_back(*requested);
             }
             blob.busy += 1;
             let (turns, digest) = (self.clone(), digest.clone());

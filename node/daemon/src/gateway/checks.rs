@@ -4,29 +4,29 @@
 use anyhow::{Context as _, Result};
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use ring::digest::{SHA256, digest};
-use rswarm_control::model::ChallengeAnswer;
+use rswarm_control::model::ChallengeResponse;
 use rswarm_gateway::table::{Certificate, HttpChallenge};
 use std::sync::LazyLock;
 
 /// Splits challenge responses into HTTP-01 responses and TLS-ALPN-01 certificates.
-pub fn split(answers: &[ChallengeAnswer]) -> (Vec<HttpChallenge>, Vec<Certificate>) {
-    let (by_tls, by_http): (Vec<_>, Vec<_>) = answers.iter().partition(|answer| answer.by_tls);
-    let answer = |answer: &ChallengeAnswer| HttpChallenge {
-        host: answer.host.clone(),
-        token: answer.token.clone(),
-        text: answer.text.clone(),
+pub fn split(challenge_responses: &[ChallengeResponse]) -> (Vec<HttpChallenge>, Vec<Certificate>) {
+    let (by_tls, by_http): (Vec<_>, Vec<_>) = challenge_responses.iter().partition(|response| response.by_tls);
+    let response = |response: &ChallengeResponse| HttpChallenge {
+        host: response.host.clone(),
+        token: response.token.clone(),
+        text: response.text.clone(),
     };
-    let made = |answer: &ChallengeAnswer| match certificate(answer) {
+    let made = |response: &ChallengeResponse| match certificate(response) {
         Ok(certificate) => Some(certificate),
         Err(error) => {
             tracing::warn!(
-                host = answer.host,
+                host = response.host,
                 "cannot create the TLS-ALPN-01 challenge certificate: {error:#}"
             );
             None
         }
     };
-    (by_http.into_iter().map(answer).collect(), by_tls.into_iter().filter_map(made).collect())
+    (by_http.into_iter().map(response).collect(), by_tls.into_iter().filter_map(made).collect())
 }
 
 /// A self-signed certificate for clients that send no SNI.
@@ -41,13 +41,13 @@ pub fn default_certificate() -> Option<Certificate> {
     DEFAULT.clone()
 }
 
-fn certificate(answer: &ChallengeAnswer) -> Result<Certificate> {
+fn certificate(response: &ChallengeResponse) -> Result<Certificate> {
     let key = KeyPair::generate().context("cannot generate a key")?;
-    let mut params = CertificateParams::new([answer.host.clone()]).context("invalid hostname")?;
-    let expected = digest(&SHA256, answer.text.as_bytes());
+    let mut params = CertificateParams::new([response.host.clone()]).context("invalid hostname")?;
+    let expected = digest(&SHA256, response.text.as_bytes());
     params.custom_extensions = vec![CustomExtension::new_acme_identifier(expected.as_ref())];
     let made = params.self_signed(&key).context("cannot sign a certificate")?;
-    Ok(Certificate { name: answer.host.clone(), pem: format!("{}{}", made.pem(), key.serialize_pem()) })
+    Ok(Certificate { name: response.host.clone(), pem: format!("{}{}", made.pem(), key.serialize_pem()) })
 }
 
 #[cfg(test)]
@@ -56,14 +56,14 @@ mod tests {
 
     #[test]
     fn each_answer_is_given_in_the_way_in_which_the_authority_asks() {
-        let answer = |host: &str, by_tls| ChallengeAnswer {
+        let response = |host: &str, by_tls| ChallengeResponse {
             host: host.into(),
             token: "t".into(),
             text: "t.thumb".into(),
             by_tls,
         };
-        let (answers, certificates) = split(&[answer("a.test", false), answer("b.test", true)]);
-        assert_eq!(answers.iter().map(|answer| answer.host.as_str()).collect::<Vec<_>>(), ["a.test"]);
+        let (challenge_responses, certificates) = split(&[response("a.test", false), response("b.test", true)]);
+        assert_eq!(challenge_responses.iter().map(|response| response.host.as_str()).collect::<Vec<_>>(), ["a.test"]);
         let [certificate] = &certificates[..] else { panic!("{certificates:?}") };
         assert!(certificate.name == "b.test" && certificate.pem.contains("PRIVATE KEY"));
     }

@@ -55,7 +55,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The inputs from which the gateway's table is built.
-pub struct News {
+pub struct TableInputs {
     /// The routes of the current table.
     pub table: Listener,
     /// The assignment, which names the certificates.
@@ -95,14 +95,14 @@ fn directory(run_dir: &Path) -> PathBuf {
 
 /// Stops the gateways of a leaving node, closes their connections, and removes their sockets and cgroup.
 pub async fn end(run_dir: &Path, cgroup_parent: &str) {
-    let keeper = GatewayReconciler::new(run_dir, cgroup_parent);
-    if let Some(running) = keeper.find().await
+    let replicator = GatewayReconciler::new(run_dir, cgroup_parent);
+    if let Some(running) = replicator.find().await
         && let Err(error) = running.stop().await
     {
         tracing::warn!("the gateway did not stop in time: {error:#}");
     }
     // Previous gateways may still be draining connections, and the cgroup outlives them all.
-    let _ = tokio::task::spawn_blocking(move || sandbox::remove_cgroup(&keeper.group)).await;
+    let _ = tokio::task::spawn_blocking(move || sandbox::remove_cgroup(&replicator.group)).await;
     let _ = std::fs::remove_dir_all(directory(run_dir));
 }
 
@@ -119,7 +119,7 @@ impl GatewayReconciler {
     }
 
     /// Sends each change to the gateway and serves its connections to tasks, until `stop`. The gateway keeps running.
-    pub async fn keep(self, overlay: Overlay, inputs: News, stop: CancellationToken) {
+    pub async fn keep(self, overlay: Overlay, inputs: TableInputs, stop: CancellationToken) {
         // The unprivileged gateway can access only this directory.
         let readable = std::fs::Permissions::from_mode(0o755);
         let made = std::fs::create_dir_all(&self.directory);
@@ -133,7 +133,7 @@ impl GatewayReconciler {
         }
     }
 
-    async fn reconcile_loop(mut self, overlay: &Overlay, mut inputs: News) {
+    async fn reconcile_loop(mut self, overlay: &Overlay, mut inputs: TableInputs) {
         let mut unreachable = unreachable::Unreachable::default();
         self.running = self.find().await;
         let (mut first, mut files) = (inputs.assignment.clone(), route_files::FileCache::default());
@@ -188,13 +188,13 @@ impl GatewayReconciler {
         [certificates, own_certificates]: [Vec<Certificate>; 2],
         settings: GatewaySettings,
     ) -> Result<()> {
-        let (answers, checks) = checks::split(&wanted.answers);
+        let (challenge_responses, checks) = checks::split(&wanted.challenge_responses);
         let default_certificate = checks::default_certificate();
         let table = Table {
             services: wanted.services,
             certificates,
             own_certificates,
-            answers,
+            challenge_responses,
             checks,
             default_certificate,
             settings,

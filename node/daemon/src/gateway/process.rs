@@ -260,13 +260,13 @@ mod tests {
         let mut daemon = UnixStream::connect(&control).await.expect("it listens");
         let hello = frames::receive::<Hello>(&mut daemon).await.expect("a message");
         assert_eq!(hello, Some(Hello::new(&[address].into())));
-        let answer = HttpChallenge { host: "a.test".into(), token: "t".into(), text: "t.thumb".into() };
-        let table = Table { answers: vec![answer], ..Table::default() };
+        let response = HttpChallenge { host: "a.test".into(), token: "t".into(), text: "t.thumb".into() };
+        let table = Table { challenge_responses: vec![response], ..Table::default() };
         frames::send(&mut daemon, &table).await.expect("it listens");
-        let mut answer = String::new();
-        let answered = timeout(Duration::from_secs(10), client.read_to_string(&mut answer)).await;
+        let mut response = String::new();
+        let answered = timeout(Duration::from_secs(10), client.read_to_string(&mut response)).await;
         answered.expect("in time").expect("an answer");
-        assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
+        assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
         gateway.abort();
     }
 

@@ -3,7 +3,7 @@
 use rswarm_control::endpoints::{Backend, GATEWAYS, NetworkTable, Route, RoutedService, Table, routes_of};
 use rswarm_control::http::{self, PORTS};
 use rswarm_control::ids::{NodeId, ServiceId};
-use rswarm_control::model::{ChallengeAnswer, Protocol};
+use rswarm_control::model::{ChallengeResponse, Protocol};
 use rswarm_gateway::table::{Service, Task};
 use rswarm_netoverlay::decide::balance;
 use rswarm_netoverlay::table as overlay;
@@ -19,7 +19,7 @@ pub struct Routes {
     /// The gateway's ports. A service that publishes one of them takes precedence.
     pub ports: BTreeSet<u16>,
     /// The responses to pending ACME challenges.
-    pub answers: Vec<ChallengeAnswer>,
+    pub challenge_responses: Vec<ChallengeResponse>,
     /// The node of each task.
     pub nodes: BTreeMap<Task, NodeId>,
 }
@@ -44,7 +44,7 @@ impl Routes {
         let nodes = table.routed.iter().flat_map(|routed| {
             routed.backends.iter().map(|backend| (task(routed.vni, backend), backend.node))
         });
-        Self { services, ports: ports.collect(), answers: table.answers.clone(), nodes: nodes.collect() }
+        Self { services, ports: ports.collect(), challenge_responses: table.challenge_responses.clone(), nodes: nodes.collect() }
     }
 
     /// The container ports that gateways connect to, by service. `table` must be the source of these routes.
@@ -67,7 +67,7 @@ impl Routes {
 
     /// Whether a gateway with these routes serves all ACME challenge responses in `latest`.
     pub(super) fn has_challenges_of(&self, latest: &Self) -> bool {
-        latest.answers.is_empty() || self.answers == latest.answers
+        latest.challenge_responses.is_empty() || self.challenge_responses == latest.challenge_responses
     }
 }
 

@@ -150,8 +150,8 @@ mod tests {
             let thread = thread::spawn(|| vec![0_u8; 1 << 20].len()).join().is_ok();
             (file, socket, program, daemon, thread)
         });
-        let refused = Err(ErrorKind::PermissionDenied);
-        let expected = (refused, refused, false, Err(ErrorKind::NotFound), true);
+        let rejected = Err(ErrorKind::PermissionDenied);
+        let expected = (rejected, rejected, false, Err(ErrorKind::NotFound), true);
         assert_eq!(confined.join().expect("it goes on"), expected);
     }
 

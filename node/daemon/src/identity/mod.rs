@@ -62,14 +62,15 @@ pub struct Identity {
     pub raft_id: Option<u64>,
     pub managers: Vec<ManagerAddr>,
     /// The last cluster epoch in which this node participated.
-    #[serde(default = "first_incarnation")]
-    pub incarnation: u64,
+    #[serde(default = "first_epoch")]
+    #[serde(rename = "incarnation")]
+    pub epoch: u64,
     /// The later cluster epoch that has superseded this manager's log, if any.
     #[serde(default)]
     pub superseded: Option<u64>,
 }
 
-fn first_incarnation() -> u64 {
+fn first_epoch() -> u64 {
     rswarm_raft::ClusterEpoch::FIRST.0
 }
 
@@ -176,7 +177,7 @@ mod tests {
             advertises_own: true,
             listen_addr: addr,
             raft_id: Some(4),
-            incarnation: 1 << 32 | 7,
+            epoch: 1 << 32 | 7,
             superseded: Some(2 << 32 | 8),
         }
     }

@@ -4,7 +4,7 @@ use crate::clock;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use rswarm_control::admission::{self, Answer, Rejection, Request};
+use rswarm_control::admission::{self, RequestResult, Rejection, Request};
 use rswarm_control::level;
 use rswarm_control::state::{Change, Proposal, RequestId, State};
 use rswarm_control::time::Timestamp;
@@ -71,7 +71,7 @@ pub enum WriteError {
     #[error("update out of sequence: the cluster is changing too fast, try again")]
     Stale,
     #[error("cannot decode the response from the Raft log")]
-    Answer,
+    RequestResult,
     #[error(
         "this requires feature level {0}, which not all managers support yet: upgrade them (see `rswarm status`)"
     )]
@@ -110,7 +110,7 @@ pub const FREE_DISK_HINT: &str = "free disk space there (`rswarm image prune` an
 impl From<WriteError> for Status {
     fn from(error: WriteError) -> Self {
         match error {
-            WriteError::Rejected(refused) => refused_status(&refused),
+            WriteError::Rejected(rejected) => rejection_status(&rejected),
             WriteError::Propose(ProposeError::NotLeader { .. } | ProposeError::Unavailable) => {
                 Status::unavailable(NO_QUORUM)
             }
@@ -127,15 +127,15 @@ impl From<WriteError> for Status {
             WriteError::Propose(_) | WriteError::Timeout => Status::unavailable(error.to_string()),
             WriteError::Stale => Status::aborted(error.to_string()),
             WriteError::Level(_) => Status::failed_precondition(error.to_string()),
-            WriteError::Answer => Status::internal(error.to_string()),
+            WriteError::RequestResult => Status::internal(error.to_string()),
         }
     }
 }
 
 /// The only place where rejections are converted to gRPC statuses.
-pub fn refused_status(refused: &Rejection) -> Status {
-    let text = refused.to_string();
-    match refused {
+pub fn rejection_status(rejected: &Rejection) -> Status {
+    let text = rejected.to_string();
+    match rejected {
         Rejection::NotFound(_) => Status::not_found(text),
         Rejection::AlreadyExists(_) => Status::already_exists(text),
         Rejection::Invalid(_) => Status::invalid_argument(text),
@@ -195,7 +195,7 @@ impl Cluster {
 
     /// Executes a request. It is evaluated against the latest state, and again if the state has changed
     /// meanwhile. Returns the response and the index of the entry, which has been applied here.
-    pub async fn admit(&self, request: &Request) -> Result<(Answer, u64), WriteError> {
+    pub async fn admit(&self, request: &Request) -> Result<(RequestResult, u64), WriteError> {
         self.admit_once(None, request).await
     }
 
@@ -205,7 +205,7 @@ impl Cluster {
         &self,
         id: Option<RequestId>,
         request: &Request,
-    ) -> Result<(Answer, u64), WriteError> {
+    ) -> Result<(RequestResult, u64), WriteError> {
         let work = async {
             let (mut numbers, mut object_guard) = (None, None);
             for _ in 0..RETRIES {
@@ -272,7 +272,7 @@ impl Cluster {
                 tracing::debug!(why = %String::from_utf8_lossy(&proposed.answer[1..]), "stale proposal");
                 Ok(None)
             }
-            _ => Err(WriteError::Answer),
+            _ => Err(WriteError::RequestResult),
         }
     }
 }

@@ -126,7 +126,7 @@ impl DeltaPublisher {
     /// The latest state, and all deltas after the given one if they are still retained.
     pub fn since(&self, number: u64) -> (Latest, Option<Vec<Arc<TableDelta>>>) {
         let deltas = self.deltas();
-        let later = || deltas.retained.iter().filter(|edition| edition.number > number).cloned().collect();
+        let later = || deltas.retained.iter().filter(|table_version| table_version.number > number).cloned().collect();
         (deltas.latest.clone(), (number >= deltas.forgotten).then(later))
     }
 
@@ -224,7 +224,7 @@ impl DeltaPublisher {
         session_progress: &SessionProgress,
         due: &mut Due,
     ) {
-        let (affected, is_news) = {
+        let (affected, is_change) = {
             let mut deltas = self.deltas();
             let number = deltas.latest.number + 1;
             let (affected, parts) = made.unwrap_or_else(|error| {
@@ -248,7 +248,7 @@ impl DeltaPublisher {
             hurried = hurried.len(),
             "publishing a table delta"
         );
-        session_progress.pass(state.index(), &affected, is_news, &hurried);
+        session_progress.pass(state.index(), &affected, is_change, &hurried);
         due.is_owed = true;
     }
 
@@ -405,13 +405,13 @@ mod tests {
         let mut cluster = cluster(100);
         let state = cluster.view.state();
         let (tables, session_progress) = (DeltaPublisher::new(state.clone()), SessionProgress::new([]));
-        let (told, mut tells) = mpsc::unbounded_channel();
+        let (report, mut tells) = mpsc::unbounded_channel();
         let sessions = state.nodes().map(|node| {
-            let (id, session_progress, told, tables) = (node.id, &session_progress, told.clone(), &tables);
+            let (id, session_progress, report, tables) = (node.id, &session_progress, report.clone(), &tables);
             let wake = session_progress.open(id, 1).expect("there is no other");
             async move {
                 let mut index = 0;
-                while told.send((id, index)).is_ok() {
+                while report.send((id, index)).is_ok() {
                     wake.woken().await;
                     index = tables.since(0).0.state.index();
                     // Sent, but never confirmed.
@@ -472,8 +472,8 @@ mod tests {
         commit_delta(another, &[Part::Nodes]);
         let deltas = tables.since(first.number).1.expect("nothing that it needs is forgotten");
         assert!(deltas.len() <= RETAINED_MAX);
-        assert_eq!(deltas.iter().filter(|edition| !edition.parts.is_empty()).count(), 1);
-        assert!(deltas.iter().any(|edition| edition.touches(one)), "nor that it is to look at its tasks");
+        assert_eq!(deltas.iter().filter(|table_version| !table_version.parts.is_empty()).count(), 1);
+        assert!(deltas.iter().any(|table_version| table_version.touches(one)), "nor that it is to look at its tasks");
         for _ in 0..RETAINED_MAX {
             commit_delta(another, &[Part::Nodes]);
         }

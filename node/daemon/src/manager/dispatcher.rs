@@ -12,7 +12,7 @@ use crate::clock;
 use crate::rpc::{self, Reply, access, streamed};
 use bytes::Bytes;
 use prost::Message;
-use rswarm_control::admission::{self, Answer, Rejection};
+use rswarm_control::admission::{self, RequestResult, Rejection};
 use rswarm_control::ids::{NodeId, RaftId};
 use rswarm_control::model::Role;
 use rswarm_control::state::{Change, Report, State};
@@ -122,7 +122,7 @@ pub async fn propose_reports(cluster: Cluster, reports: Reports, stop: Cancellat
             let batch: Vec<Report> = batch
                 .into_iter()
                 .map(|it| deferred.reduce(it, state.level()))
-                .filter(|report| is_news(&state, report))
+                .filter(|report| is_change(&state, report))
                 .collect();
             proposed += batch.len();
             if !batch.is_empty() {
@@ -154,8 +154,8 @@ fn batch_window_after(proposed: usize) -> Duration {
         .clamp(BATCH_WINDOW[0], BATCH_WINDOW[1])
 }
 
-fn is_news(state: &State, report: &Report) -> bool {
-    state.task(report.task).is_some_and(|task| report.is_news(task))
+fn is_change(state: &State, report: &Report) -> bool {
+    state.task(report.task).is_some_and(|task| report.is_change(task))
 }
 
 /// The gRPC service `Dispatcher`.
@@ -202,7 +202,7 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
             name: node.to_string(),
             epoch,
             from,
-            follows_news: hello.follows_steps,
+            follows_updates: hello.follows_steps,
             missed: AtomicBool::new(false),
             taken: watch::channel(0).0,
             manager,
@@ -262,14 +262,14 @@ async fn open(
         .map_err(|error| Status::invalid_argument(format!("hello.description.{error}")))?;
     let state = manager.cluster().state();
     if state.removed_at(node).is_none()
-        && let Some(refusal) = outdated(manager.cluster().log().status().incarnation, hello)?
+        && let Some(refusal) = outdated(manager.cluster().log().status().epoch, hello)?
     {
         return Ok(Err(refusal));
     }
     let existing = match state.node(node) {
         Some(existing) => existing,
         None if state.removed_at(node).is_some() => {
-            return Ok(Err(refusal(pb::refusal::Reason::Removed, "this node was removed from the cluster")));
+            return Ok(Err(refusal(pb::rejection::Reason::Removed, "this node was removed from the cluster")));
         }
         // A leader that has been deposed without noticing may not know the node.
         None => return Err(Status::unavailable("this manager does not know the node yet")),
@@ -277,12 +277,12 @@ async fn open(
     let addr = if hello.addr.is_empty() { existing.addr.clone() } else { hello.addr.clone() };
     let session = admission::Session { node, hostname: hello.hostname.clone(), addr, description };
     match manager.cluster().admit(&admission::Request::OpenSession(session)).await {
-        Ok((Answer::Session { epoch }, index)) => Ok(Ok((epoch, index))),
+        Ok((RequestResult::Session { epoch }, index)) => Ok(Ok((epoch, index))),
         Ok(_) => Err(Status::internal("unexpected response to a request to open a session")),
         Err(WriteError::Rejected(Rejection::Denied(text)))
             if manager.cluster().state().removed_at(node).is_some() =>
         {
-            Ok(Err(refusal(pb::refusal::Reason::Removed, &text)))
+            Ok(Err(refusal(pb::rejection::Reason::Removed, &text)))
         }
         Err(error) => Err(error.into()),
     }
@@ -291,7 +291,7 @@ async fn open(
 /// The rejection for a manager that belongs to an earlier cluster epoch; workers simply continue.
 /// The error is for nodes that have taken part in a later epoch than this manager's.
 fn outdated(now: ClusterEpoch, hello: &pb::Hello) -> Result<Option<Down>, Status> {
-    let theirs = ClusterEpoch(hello.incarnation.max(ClusterEpoch::FIRST.0));
+    let theirs = ClusterEpoch(hello.epoch.max(ClusterEpoch::FIRST.0));
     if now.precedes(theirs) {
         return Err(Status::failed_precondition(format!(
             "this manager belongs to cluster epoch {now}, but the node has already been in epoch {theirs}"
@@ -305,23 +305,23 @@ fn outdated(now: ClusterEpoch, hello: &pb::Hello) -> Result<Option<Down>, Status
              again, and only then remove its old ID with `rswarm node rm --force`"
         )));
     }
-    let outdated = theirs.precedes(now) && hello.seat != 0;
+    let outdated = theirs.precedes(now) && hello.member_id != 0;
     Ok(outdated.then(|| {
-        Down::Refusal(pb::Refusal {
-            reason: pb::refusal::Reason::Outdated.into(),
-            words: String::new(),
-            incarnation: now.0,
+        Down::Rejection(pb::Rejection {
+            reason: pb::rejection::Reason::Outdated.into(),
+            message: String::new(),
+            epoch: now.0,
         })
     }))
 }
 
 /// Assigns a new Raft member ID to a manager that has none, or has lost its log.
 async fn replace_lost_member(manager: &Manager, node: NodeId, hello: &pb::Hello) -> Result<(), Status> {
-    let reported = (hello.seat != 0).then_some(RaftId(hello.seat));
+    let reported = (hello.member_id != 0).then_some(RaftId(hello.member_id));
     let state = manager.cluster().state();
     let Some(existing) = state.node(node) else { return Ok(()) };
     let without = existing.raft.is_none() && reported.is_none();
-    let lost = hello.seat_lost && existing.raft == reported;
+    let lost = hello.member_id_lost && existing.raft == reported;
     if existing.role == Role::Manager && (without || lost) {
         tracing::warn!(%node, hostname = %existing.hostname, "assigning a new Raft member ID to a manager that has no log");
         manager.cluster().admit(&admission::Request::Reseat { node, lost: reported }).await?;
@@ -331,7 +331,7 @@ async fn replace_lost_member(manager: &Manager, node: NodeId, hello: &pb::Hello)
 
 fn is_large(table: &Down) -> bool {
     match table {
-        Down::News(news) => news.parts.iter().map(Bytes::len).sum::<usize>() > LARGE_MESSAGE_BYTES,
+        Down::Update(update) => update.parts.iter().map(Bytes::len).sum::<usize>() > LARGE_MESSAGE_BYTES,
         Down::Table(table) => table.encoded_len() > LARGE_MESSAGE_BYTES,
         _ => false,
     }
@@ -343,12 +343,12 @@ fn reaches_quorum(manager: &Manager) -> bool {
     leader_hint(&manager.cluster().log().status()).is_some()
 }
 
-fn refusal(reason: pb::refusal::Reason, text: &str) -> Down {
-    Down::Refusal(pb::Refusal { reason: reason.into(), words: text.to_owned(), incarnation: 0 })
+fn refusal(reason: pb::rejection::Reason, text: &str) -> Down {
+    Down::Rejection(pb::Rejection { reason: reason.into(), message: text.to_owned(), epoch: 0 })
 }
 
 fn superseded() -> Down {
-    refusal(pb::refusal::Reason::Superseded, "a newer daemon is using this node's identity")
+    refusal(pb::rejection::Reason::Superseded, "a newer daemon is using this node's identity")
 }
 
 fn once(messages: Vec<Down>) -> Response<Stream> {
@@ -363,10 +363,10 @@ fn redirect_to_leader(
     node: NodeId,
     mut incoming: Streaming<pb::FromNode>,
 ) -> Response<Stream> {
-    let refused = || refusal(pb::refusal::Reason::NotLeader, "this manager is not the leader");
+    let rejected = || refusal(pb::rejection::Reason::NotLeader, "this manager is not the leader");
     let list = managers(&manager, node);
     if !list.leader_id.is_empty() {
-        return once(vec![Down::Managers(list), refused()]);
+        return once(vec![Down::Managers(list), rejected()]);
     }
     let (sender, receiver) = mpsc::channel(3);
     crate::background::spawn(async move {
@@ -383,7 +383,7 @@ fn redirect_to_leader(
             // The node's heartbeats are ignored here; when they end, the node has disconnected.
             () = async { while let Ok(Some(_)) = incoming.message().await {} } => return,
         }
-        let _ = send_message(Down::Managers(managers(&manager, node))).await && send_message(refused()).await;
+        let _ = send_message(Down::Managers(managers(&manager, node))).await && send_message(rejected()).await;
     });
     Response::new(streamed(receiver))
 }
@@ -404,7 +404,7 @@ struct Session {
     /// The index of the log entry that recorded the session.
     from: u64,
     /// Whether the node receives deltas, or full tables.
-    follows_news: bool,
+    follows_updates: bool,
     /// The node could not apply a delta, and needs the full directory.
     missed: AtomicBool,
     /// The generation of the table that the node has applied.

@@ -8,7 +8,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, GeneralSubtree,
     IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints,
 };
-use rswarm_control::admission::{Answer, ContentSpec, Request};
+use rswarm_control::admission::{RequestResult, ContentSpec, Request};
 use rswarm_control::certificates::{self, INTERNAL_CA_SECRET, PRIVATE_DOMAINS};
 use rswarm_control::model::{ContentKind, Opaque};
 use std::time::{Duration, UNIX_EPOCH};
@@ -72,7 +72,7 @@ async fn create(cluster: &Cluster) -> Result<()> {
     params.name_constraints = Some(NameConstraints { permitted_subtrees, excluded_subtrees });
     let key = KeyPair::generate()?;
     let pem = format!("{}{}", params.self_signed(&key)?.pem(), key.serialize_pem());
-    let (Answer::Payload(payload), _) =
+    let (RequestResult::Payload(payload), _) =
         cluster.admit(&Request::AddPayload(Opaque(pem.into_bytes().into()))).await?
     else {
         bail!("the root certificate was not stored");

@@ -223,8 +223,8 @@ pub async fn keep_membership(cluster: Cluster, stop: CancellationToken) {
         let step = (!idle).then(|| steps.swap_remove(failures % steps.len()));
         let failed = match step {
             None => false,
-            Some(Step::Add(id, seat)) => {
-                let member = Member { id: RaftMember(id.0), addr: seat.addr, node: seat.node.to_string() };
+            Some(Step::Add(id, member_id)) => {
+                let member = Member { id: RaftMember(id.0), addr: member_id.addr, node: member_id.node.to_string() };
                 tracing::info!(node = %member.node, addr = %member.addr, "adding a manager");
                 tokio::select! {
                     () = stop.cancelled() => return,
@@ -238,11 +238,11 @@ pub async fn keep_membership(cluster: Cluster, stop: CancellationToken) {
                 }
             }
             Some(Step::Remove(id)) => {
-                let seat = RaftMember(id.0);
-                tracing::info!(%seat, "removing a manager");
+                let member_id = RaftMember(id.0);
+                tracing::info!(%member_id, "removing a manager");
                 tokio::select! {
                     () = stop.cancelled() => return,
-                    removed = cluster.log().remove(seat) => match removed {
+                    removed = cluster.log().remove(member_id) => match removed {
                         Ok(()) => false,
                         Err(error) => {
                             tracing::warn!(%error, "cannot remove the manager yet");

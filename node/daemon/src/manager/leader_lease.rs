@@ -31,14 +31,14 @@ impl LeaderLease {
             if !matters(&cluster.state()) {
                 continue;
             }
-            let asked = Instant::now();
+            let requested = Instant::now();
             let answered = tokio::select! {
                 () = stop.cancelled() => return,
                 answered = cluster.log().read_index() => answered.is_ok(),
             };
             let status = cluster.log().status();
             if answered && status.role == Role::Leader && status.term == term {
-                *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(asked);
+                *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(requested);
             }
         }
     }

@@ -26,34 +26,34 @@ fn read_marker(state_dir: &Path) -> Option<(u64, bool)> {
     Some((tokens.next()?.parse().ok()?, tokens.next() == Some(BEGUN)))
 }
 
-/// Prepares the directory for the log of member ID `seat`, removing any other member's log.
-pub fn claim(state_dir: &Path, seat: u64) -> Result<()> {
-    if read_marker(state_dir).is_none_or(|(noted, _)| noted != seat) {
+/// Prepares the directory for the log of member ID `member_id`, removing any other member's log.
+pub fn claim(state_dir: &Path, member_id: u64) -> Result<()> {
+    if read_marker(state_dir).is_none_or(|(noted, _)| noted != member_id) {
         rswarm_raft::wipe(&raft_dir(state_dir)).context("cannot remove an old manager's log")?;
-        write_atomically(&state_dir.join(MARKER_FILE), seat.to_string().as_bytes())?;
+        write_atomically(&state_dir.join(MARKER_FILE), member_id.to_string().as_bytes())?;
     }
     Ok(())
 }
 
-/// Call before opening the log of member ID `seat`. Completes an interrupted [`claim`], and fails if the log existed
+/// Call before opening the log of member ID `member_id`. Completes an interrupted [`claim`], and fails if the log existed
 /// before and is now missing.
-pub fn ready(state_dir: &Path, seat: u64) -> Result<()> {
+pub fn ready(state_dir: &Path, member_id: u64) -> Result<()> {
     let dir = raft_dir(state_dir);
     let noted = read_marker(state_dir);
-    if noted.is_some_and(|(noted, _)| noted != seat) {
-        return claim(state_dir, seat);
+    if noted.is_some_and(|(noted, _)| noted != member_id) {
+        return claim(state_dir, member_id);
     }
     let is_present = rswarm_raft::exists(&dir).with_context(|| format!("cannot read {}", dir.display()))?;
-    if !is_present && noted != Some((seat, false)) {
+    if !is_present && noted != Some((member_id, false)) {
         return Err(LogMissing(dir.display().to_string()).into());
     }
     Ok(())
 }
 
-/// Call after opening the log of member ID `seat`, and before it sends anything.
-pub(super) fn begun(state_dir: &Path, seat: u64) -> Result<()> {
-    if read_marker(state_dir) != Some((seat, true)) {
-        write_atomically(&state_dir.join(MARKER_FILE), format!("{seat} {BEGUN}").as_bytes())?;
+/// Call after opening the log of member ID `member_id`, and before it sends anything.
+pub(super) fn begun(state_dir: &Path, member_id: u64) -> Result<()> {
+    if read_marker(state_dir) != Some((member_id, true)) {
+        write_atomically(&state_dir.join(MARKER_FILE), format!("{member_id} {BEGUN}").as_bytes())?;
     }
     Ok(())
 }

@@ -23,7 +23,7 @@ pub struct ManagerList {
     /// The Raft member IDs of the voters, by node.
     voters: BTreeMap<String, u64>,
     leader: String,
-    incarnation: u64,
+    epoch: u64,
     /// The managers that accept no log entries, each with the wall-clock time at which it fell behind, in milliseconds.
     behind: BTreeMap<u64, u64>,
     /// The trusted root certificates, in a cluster that supports rotation.
@@ -41,13 +41,13 @@ impl ManagerList {
                 .map(|node| pb::Manager {
                     node_id: node.id.to_string(),
                     addr: node.addr.clone(),
-                    raft_id: node.raft.map_or(0, |seat| seat.0),
+                    raft_id: node.raft.map_or(0, |member_id| member_id.0),
                     behind_since_ms: 0,
                 })
                 .collect(),
             voters: status.voters.iter().map(|voter| (voter.node.clone(), voter.id.0)).collect(),
             leader: leader_hint(&status).map(|leader| leader.node).unwrap_or_default(),
-            incarnation: status.incarnation.0,
+            epoch: status.epoch.0,
             behind: BTreeMap::new(),
             roots: state
                 .cluster()
@@ -59,11 +59,11 @@ impl ManagerList {
     /// The list for a node, with its role. A voter stays a manager until it has been removed from the Raft group;
     /// otherwise the others might lack the quorum to remove it.
     pub fn for_node(&self, name: &str, node: Option<&Node>) -> pb::ManagerList {
-        let (role, seat) = match self.voters.get(name) {
-            Some(seat) => (Role::Manager, *seat),
+        let (role, member_id) = match self.voters.get(name) {
+            Some(member_id) => (Role::Manager, *member_id),
             None => {
-                let seat = node.and_then(|node| node.raft).map_or(0, |seat| seat.0);
-                (node.map_or(Role::Worker, |node| node.role), seat)
+                let member_id = node.and_then(|node| node.raft).map_or(0, |member_id| member_id.0);
+                (node.map_or(Role::Worker, |node| node.role), member_id)
             }
         };
         let behind = |manager: &pb::Manager| self.behind.get(&manager.raft_id).copied().unwrap_or(0);
@@ -73,9 +73,9 @@ impl ManagerList {
                 .map(|manager| pb::Manager { behind_since_ms: behind(manager), ..manager.clone() })
                 .collect(),
             role: pb::Role::from(role).into(),
-            raft_id: seat,
+            raft_id: member_id,
             leader_id: self.leader.clone(),
-            incarnation: self.incarnation,
+            epoch: self.epoch,
         }
     }
 }
@@ -109,7 +109,7 @@ pub async fn keep(cluster: Cluster, manager_list: watch::Sender<Arc<ManagerList>
         let state = cluster.state();
         let now = status.borrow_and_update().clone();
         // State and status change with every entry, but these parts of them rarely do.
-        let key = (now.term, now.leader, now.voters, now.incarnation);
+        let key = (now.term, now.leader, now.voters, now.epoch);
         let version = |state: &State| state.cluster().map(|cluster| cluster.meta.version);
         let same = before
             .as_ref()
@@ -117,7 +117,7 @@ pub async fn keep(cluster: Cluster, manager_list: watch::Sender<Arc<ManagerList>
         let behind = ticked.then(|| {
             let followers = cluster.log().followers();
             let behind = following.look(wall_ms(), now.committed, &followers);
-            behind.into_iter().map(|(seat, since)| (seat.0, since)).collect::<BTreeMap<_, _>>()
+            behind.into_iter().map(|(member_id, since)| (member_id.0, since)).collect::<BTreeMap<_, _>>()
         });
         let behind = behind.unwrap_or_else(|| manager_list.borrow().behind.clone());
         if !same || previous_key.as_ref() != Some(&key) || manager_list.borrow().behind != behind {

@@ -53,9 +53,9 @@ pub fn raft_dir(state_dir: &Path) -> PathBuf {
 #[allow(missing_docs, reason = "the names and types say it")]
 pub struct LogLocation {
     pub state_dir: PathBuf,
-    pub seat: u64,
+    pub member_id: u64,
     pub cluster: ClusterId,
-    pub incarnation: ClusterEpoch,
+    pub epoch: ClusterEpoch,
     /// Whether to use longer Raft timeouts, for wide-area networks.
     pub patient: bool,
 }
@@ -63,9 +63,9 @@ pub struct LogLocation {
 impl LogLocation {
     /// The settings of the log.
     pub fn config(&self) -> Config {
-        let defaults = Config::new(raft_dir(&self.state_dir), RaftId(self.seat), ClusterTag(self.cluster.0));
+        let defaults = Config::new(raft_dir(&self.state_dir), RaftId(self.member_id), ClusterTag(self.cluster.0));
         let paced = if self.patient { defaults.wide_area() } else { defaults };
-        Config { incarnation: self.incarnation, ..paced }
+        Config { epoch: self.epoch, ..paced }
     }
 }
 
@@ -105,7 +105,7 @@ impl Manager {
         dialer: Arc<Dialer>,
         bootstrap_member: Option<Member>,
     ) -> Result<Arc<Self>> {
-        log_identity::ready(&location.state_dir, location.seat)?;
+        log_identity::ready(&location.state_dir, location.member_id)?;
         let (fsm, view) = Fsm::new();
         let threads = threads::of_log().context("cannot start the threads of the manager's log")?;
         let (config, transport) = (location.config(), Arc::new(transport::Grpc::new(dialer.clone())));
@@ -114,7 +114,7 @@ impl Manager {
             .context("opening the manager's log was aborted")?
             .context("cannot open the manager's log")?;
         let log = Arc::new(log);
-        if let Err(error) = log_identity::begun(&location.state_dir, location.seat) {
+        if let Err(error) = log_identity::begun(&location.state_dir, location.member_id) {
             log.shutdown().await;
             return Err(error);
         }
@@ -269,8 +269,8 @@ async fn begin_leadership(
     tracker.spawn(stop.clone().run_until_cancelled_owned(roster_reconciler));
     let leader_lease = leader_lease::LeaderLease::default();
     let (of, asker, until) = (cluster.clone(), leader_lease.clone(), stop.clone());
-    let ask = move || asker.clone().ask(of.clone(), term, until.clone());
-    tracker.spawn(supervisor::keep("leases", stop.clone(), ask));
+    let request = move || asker.clone().ask(of.clone(), term, until.clone());
+    tracker.spawn(supervisor::keep("leases", stop.clone(), request));
     Some(Arc::new(Leadership {
         term,
         heartbeats,
@@ -289,9 +289,9 @@ async fn start_anew(cluster: &Cluster) -> Result<(), cluster::WriteError> {
     let Some(me) = status.member(status.id) else { return Ok(()) };
     let Ok(node) = me.node.parse() else { return Ok(()) };
     let state = cluster.state();
-    let change = rswarm_control::membership::start_anew(&state, status.incarnation.0, node, &me.addr);
+    let change = rswarm_control::membership::start_anew(&state, status.epoch.0, node, &me.addr);
     if let Some(change) = change {
-        tracing::warn!(incarnation = %status.incarnation, "re-creating the cluster from this manager's state");
+        tracing::warn!(epoch = %status.epoch, "re-creating the cluster from this manager's state");
         cluster.commit(vec![change], clock::after(state.clock())).await?;
     }
     Ok(())

@@ -37,9 +37,9 @@ pub fn count(payload: &Payload) -> usize {
 }
 
 /// The message for one chunk of a payload, by its index.
-pub fn piece(payload: &Payload, index: usize) -> pb::PayloadPiece {
+pub fn chunk(payload: &Payload, index: usize) -> pb::PayloadChunk {
     let bytes = payload.bytes.0.chunks(CHUNK_BYTES).nth(index).unwrap_or_default();
-    pb::PayloadPiece {
+    pb::PayloadChunk {
         payload: payload.id.to_string(),
         bytes: Bytes::copy_from_slice(bytes),
         continued: index > 0,
@@ -48,8 +48,8 @@ pub fn piece(payload: &Payload, index: usize) -> pb::PayloadPiece {
 }
 
 /// Whether other messages should wait until this chunk has been sent.
-pub fn is_large(piece: &pb::PayloadPiece) -> bool {
-    piece.bytes.len() == CHUNK_BYTES
+pub fn is_large(chunk: &pb::PayloadChunk) -> bool {
+    chunk.bytes.len() == CHUNK_BYTES
 }
 
 /// Waits until a session's connection has taken all messages from its queue.
@@ -73,9 +73,9 @@ mod tests {
             let whole: Vec<u8> = (0..length).map(|index| index as u8).collect();
             let bytes = Opaque(whole.as_slice().into());
             let payload = Payload { id: PayloadId(7), number: 7, added_at: Timestamp(1), bytes };
-            let all: Vec<pb::PayloadPiece> =
-                (0..count(&payload)).map(|index| piece(&payload, index)).collect();
-            assert_eq!(all.iter().flat_map(|piece| piece.bytes.to_vec()).collect::<Vec<u8>>(), whole);
+            let all: Vec<pb::PayloadChunk> =
+                (0..count(&payload)).map(|index| chunk(&payload, index)).collect();
+            assert_eq!(all.iter().flat_map(|chunk| chunk.bytes.to_vec()).collect::<Vec<u8>>(), whole);
             let first: Vec<usize> = (0..all.len()).filter(|index| !all[*index].continued).collect();
             let last: Vec<usize> = (0..all.len()).filter(|index| !all[*index].more).collect();
             assert_eq!((first, last), (vec![0], vec![all.len() - 1]), "{length}");

@@ -26,7 +26,7 @@ use tower::Service;
 
 /// The gRPC method whose responses are encoded here.
 const SESSION: &str = "/rswarm.v1.Dispatcher/Session";
-/// Field numbers: `ToNode.news` and `TableNews.parts`.
+/// Field numbers: `ToNode.news` and `TableUpdate.parts`.
 const NEWS: u32 = 7;
 const PARTS: u32 = 3;
 /// Parts with fewer bytes are copied, which costs less than a buffer of their own.
@@ -121,19 +121,19 @@ fn trailers(status: &Status) -> HeaderMap {
 
 /// A message with its prefix, as consecutive buffers.
 fn chunks(message: &pb::ToNode) -> Vec<Bytes> {
-    let Some(What::News(news)) = &message.what else {
+    let Some(What::Update(update)) = &message.what else {
         let mut all = prefix(message.encoded_len());
         // The buffer grows as needed, so this cannot fail.
         let _ = message.encode(&mut all);
         return vec![all.freeze()];
     };
-    let pb::TableNews { follows, generation, ref left, ref parts } = *news;
-    let others = pb::TableNews { follows, generation, left: left.clone(), parts: vec![] };
+    let pb::TableUpdate { follows, generation, ref left, ref parts } = *update;
+    let others = pb::TableUpdate { follows, generation, left: left.clone(), parts: vec![] };
     let parts_len = parts.iter().map(|part| field_len(PARTS, part.len())).sum::<usize>();
-    let news_len = others.encoded_len() + parts_len;
+    let update_len = others.encoded_len() + parts_len;
 
-    let mut copied = prefix(field_len(NEWS, news_len));
-    begin_field(NEWS, news_len, &mut copied);
+    let mut copied = prefix(field_len(NEWS, update_len));
+    begin_field(NEWS, update_len, &mut copied);
     let _ = others.encode(&mut copied);
     let mut chunks = Vec::new();
     for part in parts {
@@ -177,9 +177,9 @@ mod tests {
         pb::ToNode { what: Some(what) }
     }
 
-    fn news(parts: &[usize], left: Vec<u64>) -> pb::ToNode {
+    fn update(parts: &[usize], left: Vec<u64>) -> pb::ToNode {
         let parts = parts.iter().map(|length| Bytes::from(vec![7; *length])).collect();
-        told(What::News(pb::TableNews { follows: 300, generation: u64::MAX, parts, left }))
+        told(What::Update(pb::TableUpdate { follows: 300, generation: u64::MAX, parts, left }))
     }
 
     fn read(chunks: &[Bytes]) -> pb::ToNode {
@@ -195,16 +195,16 @@ mod tests {
             pb::ToNode::default(),
             told(What::Heartbeat(pb::HeartbeatReply { sequence: 3, confirmed: 2, pause_ms: 0, now_ms: 0 })),
             told(What::Managers(pb::ManagerList::default())),
-            news(&[], vec![]),
-            news(&[0, 1, COPY_THRESHOLD_BYTES - 1], vec![1, u64::MAX]),
-            news(&[COPY_THRESHOLD_BYTES], vec![]),
-            news(&[3, 200_000, 5, 70_000, COPY_THRESHOLD_BYTES, 0], vec![9]),
+            update(&[], vec![]),
+            update(&[0, 1, COPY_THRESHOLD_BYTES - 1], vec![1, u64::MAX]),
+            update(&[COPY_THRESHOLD_BYTES], vec![]),
+            update(&[3, 200_000, 5, 70_000, COPY_THRESHOLD_BYTES, 0], vec![9]),
         ] {
             let chunks = chunks(&message);
             assert_eq!(read(&chunks), message);
-            let Some(What::News(news)) = &message.what else { continue };
-            for part in news.parts.iter().filter(|part| part.len() >= COPY_THRESHOLD_BYTES) {
-                assert!(chunks.iter().any(|piece| piece.as_ptr() == part.as_ptr()), "it is shared");
+            let Some(What::Update(update)) = &message.what else { continue };
+            for part in update.parts.iter().filter(|part| part.len() >= COPY_THRESHOLD_BYTES) {
+                assert!(chunks.iter().any(|chunk| chunk.as_ptr() == part.as_ptr()), "it is shared");
             }
         }
     }

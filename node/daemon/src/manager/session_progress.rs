@@ -203,11 +203,11 @@ impl SessionProgress {
 
     /// Announces a delta that reflects the state at `index`. The nodes that it affects must check it, or
     /// all nodes if it changes tables. Only `hurried` nodes are woken now, the others by [`Self::wake`].
-    pub fn pass(&self, index: u64, affected: &AffectedNodes, is_news: bool, hurried: &BTreeSet<NodeId>) {
+    pub fn pass(&self, index: u64, affected: &AffectedNodes, is_change: bool, hurried: &BTreeSet<NodeId>) {
         self.change(|sessions| {
             sessions.passed = index;
             let concerned: Vec<NodeId> = match affected {
-                AffectedNodes::These(nodes) if !is_news => nodes.iter().copied().collect(),
+                AffectedNodes::These(nodes) if !is_change => nodes.iter().copied().collect(),
                 _ => sessions.of.keys().copied().collect(),
             };
             for node in concerned {

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 #[derive(Default)]
 pub struct SessionState {
     /// The last delta sent.
-    pub edition: u64,
+    pub table_version: u64,
     /// The generation of the node's table.
     generation: u64,
     /// The parts of the directory that the node is subscribed to.
@@ -103,11 +103,11 @@ impl SessionState {
 
     /// The directory changes for a node that supports deltas, according to its current
     /// [assignment](Self::hold). Without the `deltas` since the last one sent, returns the full directory.
-    pub async fn news(
+    pub async fn update(
         &mut self,
         latest: &Latest,
         deltas: Option<Vec<Arc<TableDelta>>>,
-    ) -> Result<Option<pb::TableNews>, JoinError> {
+    ) -> Result<Option<pb::TableUpdate>, JoinError> {
         let deltas = deltas.filter(|_| self.generation != 0);
         if deltas.is_none() {
             (self.generation, self.parts) = (0, BTreeSet::new());
@@ -120,7 +120,7 @@ impl SessionState {
         for part in &needed {
             if self.parts.contains(part) {
                 let deltas = deltas.iter().flatten();
-                parts.extend(deltas.filter_map(|edition| edition.parts.get(part).cloned()));
+                parts.extend(deltas.filter_map(|table_version| table_version.parts.get(part).cloned()));
             } else {
                 parts.push(latest.whole(*part).await?);
             }
@@ -135,7 +135,7 @@ impl SessionState {
         Ok(is_changed.then(|| {
             let generation = latest.state.index();
             let follows = std::mem::replace(&mut self.generation, generation);
-            pb::TableNews { follows, generation, parts, left }
+            pb::TableUpdate { follows, generation, parts, left }
         }))
     }
 
@@ -155,7 +155,7 @@ mod tests {
     use crate::agent::DirectoryReplica;
     use crate::manager::deltas::{DeltaPublisher, Due};
     use crate::manager::session_progress::SessionProgress;
-    use rswarm_control::admission::{self, Answer, Init, Request};
+    use rswarm_control::admission::{self, RequestResult, Init, Request};
     use rswarm_control::model::{
         Availability, ContainerSpec, Description, Health, JoinTokens, Observed, PortMode, PortSpec, Protocol,
         Resources, Secret, ServiceSpec, Settings,
@@ -193,8 +193,8 @@ mod tests {
                 description: description.clone(),
             };
             let state = State::default();
-            let (changes, answer) = admission::init(&state, &init, NOW).expect("an empty state");
-            let Answer::Node(node) = answer else { panic!("init answers with the founder") };
+            let (changes, response) = admission::init(&state, &init, NOW).expect("an empty state");
+            let RequestResult::Node(node) = response else { panic!("init answers with the founder") };
             let mut bed =
                 Self { state, node, control_loop: ControlLoop::default(), heard: Heartbeats::new(NOW) };
             bed.commit(changes);
@@ -305,11 +305,11 @@ mod tests {
                 .await;
             let now = endpoints::of(&bed.state, bed.node);
 
-            let (latest, deltas) = tables.since(each.edition);
+            let (latest, deltas) = tables.since(each.table_version);
             each.hold(&bed.state, bed.node);
             let changes =
-                each.news(&latest, deltas).await.expect("it can be said").expect("something has changed");
-            each.edition = latest.number;
+                each.update(&latest, deltas).await.expect("it can be said").expect("something has changed");
+            each.table_version = latest.number;
             sizes.push(changes.parts.iter().map(|part| part.len()).sum::<usize>());
             assert_eq!(by_each.follow(&changes), Ok(()));
             assert_eq!(by_each.table(bed.node), now);
@@ -320,12 +320,12 @@ mod tests {
 
             // Sometimes more deltas are skipped than are retained.
             if [0, 3, 4, 70, 99].contains(&round) {
-                let (latest, deltas) = tables.since(some.edition);
+                let (latest, deltas) = tables.since(some.table_version);
                 assert_eq!(deltas.is_none(), round == 70, "{round}");
                 some.hold(&bed.state, bed.node);
                 let changes =
-                    some.news(&latest, deltas).await.expect("it can be said").expect("something has changed");
-                some.edition = latest.number;
+                    some.update(&latest, deltas).await.expect("it can be said").expect("something has changed");
+                some.table_version = latest.number;
                 assert_eq!(by_some.follow(&changes), Ok(()));
                 assert_eq!(by_some.table(bed.node), now);
             }
@@ -334,14 +334,14 @@ mod tests {
         assert!(last < first * 2, "what is told grows with what changed, not with what there is: {sizes:?}");
 
         // A node that could not apply a delta.
-        let (latest, _) = tables.since(each.edition);
+        let (latest, _) = tables.since(each.table_version);
         let changes =
-            each.news(&latest, None).await.expect("it can be said").expect("everything is told anew");
+            each.update(&latest, None).await.expect("it can be said").expect("everything is told anew");
         assert_eq!(changes.follows, 0);
         let mut anew = DirectoryReplica::default();
         assert_eq!(anew.follow(&changes), Ok(()));
         assert_eq!(anew.table(bed.node), endpoints::of(&bed.state, bed.node));
-        let changes = each.news(&latest, Some(Vec::new())).await.expect("it can be said");
+        let changes = each.update(&latest, Some(Vec::new())).await.expect("it can be said");
         assert_eq!(changes, None, "nothing is new");
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::raft_client::RaftClient;
-use rswarm_raft::{Answers, Exchange, FRAME_BYTES_MAX, Frames, Log, Member, Transport, Unreachable};
+use rswarm_raft::{ResponseStream, Exchange, FRAME_BYTES_MAX, Frames, Log, Member, Transport, Unreachable};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -79,11 +79,11 @@ impl Transport for Grpc {
         })
     }
 
-    fn append<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, Answers> {
+    fn append<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, ResponseStream> {
         Box::pin(async move {
             let mut client = self.client(to, Purpose::Raft)?;
             let responses = client.append(self.request(Sent(frames))).await.map_err(unreachable)?;
-            Ok(Box::pin(responses.into_inner().map(answered)) as Answers)
+            Ok(Box::pin(responses.into_inner().map(answered)) as ResponseStream)
         })
     }
 

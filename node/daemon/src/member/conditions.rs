@@ -66,7 +66,7 @@ impl Member {
         let with_peer_name = |condition: NodeCondition| {
             let bare = NodeCondition { fix: String::new(), ..condition.clone() };
             NodeCondition {
-                message: problems::of_condition(state.as_deref(), Subject::Cluster, &bare).words,
+                message: problems::of_condition(state.as_deref(), Subject::Cluster, &bare).message,
                 ..condition
             }
         };

@@ -19,8 +19,8 @@ const LEADERLESS_HEARTBEATS: u32 = 40;
 
 /// The state of the node's Raft membership, for the leader.
 pub(super) fn member_status(identity: &Identity, lost: bool) -> MemberStatus {
-    let seat = identity.raft_id.unwrap_or(0);
-    MemberStatus { incarnation: ClusterEpoch(identity.incarnation), seat, lost }
+    let member_id = identity.raft_id.unwrap_or(0);
+    MemberStatus { epoch: ClusterEpoch(identity.epoch), member_id, lost }
 }
 
 /// The location of the Raft log for this member ID.
@@ -28,18 +28,18 @@ pub(super) fn log_location(
     state_dir: &Path,
     cluster: ClusterId,
     identity: &Identity,
-    seat: u64,
+    member_id: u64,
     patient: bool,
 ) -> LogLocation {
-    let incarnation = ClusterEpoch(identity.incarnation);
-    LogLocation { state_dir: state_dir.to_owned(), seat, cluster, incarnation, patient }
+    let epoch = ClusterEpoch(identity.epoch);
+    LogLocation { state_dir: state_dir.to_owned(), member_id, cluster, epoch, patient }
 }
 
 impl Denial {
     /// The error for a manager that belongs to an earlier cluster epoch.
     pub(super) fn outdated(by: ClusterEpoch) -> Self {
         Self {
-            words: format!(
+            message: format!(
                 "the cluster was re-created on another manager after it lost quorum, and is now in epoch {by}; this \
                 manager's state is obsolete, and it has no vote"
             ),
@@ -64,7 +64,7 @@ impl Member {
                 agent::AssignedRole::Outdated(by) => self.outdated(by).await,
                 agent::AssignedRole::Gone(message) => {
                     let fix = "run `rswarm leave --force`, then join again".into();
-                    self.refused.send_replace(Some(Denial { words: message, fix }));
+                    self.rejected.send_replace(Some(Denial { message: message, fix }));
                     if let Some(manager) = self.manager.swap(None) {
                         manager.stop().await;
                     }
@@ -116,16 +116,16 @@ impl Member {
         let _changing = self.changing.lock().await;
         let Some(manager) = self.manager() else { return Ok(()) };
         let identity = self.identity();
-        let Some(seat) = identity.raft_id else { return Ok(()) };
+        let Some(member_id) = identity.raft_id else { return Ok(()) };
         tracing::warn!(why, "the Raft log has stopped, reopening it");
         manager.stop().await;
-        self.start_manager(&identity, seat).await
+        self.start_manager(&identity, member_id).await
     }
 
     /// Starts the manager with this member ID. A lost log is not an error: no manager runs, and the leader is notified.
-    pub(super) async fn start_manager(&self, identity: &Identity, seat: u64) -> Result<()> {
+    pub(super) async fn start_manager(&self, identity: &Identity, member_id: u64) -> Result<()> {
         let log_location =
-            log_location(&self.state_dir, self.cluster, identity, seat, self.host_services.config.patient);
+            log_location(&self.state_dir, self.cluster, identity, member_id, self.host_services.config.patient);
         match Manager::start(log_location, self.dialer.clone(), None).await {
             Ok(manager) => self.manager.store(Some(manager)),
             Err(error) => {
@@ -166,7 +166,7 @@ impl Member {
         let same = next.raft_id == identity.raft_id
             && next.managers == identity.managers
             && next.advertises_own == identity.advertises_own
-            && next.incarnation == identity.incarnation
+            && next.epoch == identity.epoch
             && next.superseded == identity.superseded;
         if !same {
             next.save(&self.state_dir)?;
@@ -191,18 +191,18 @@ impl Member {
         }
         let identity = self.change_identity(|identity| {
             identity.raft_id = should_manage.then_some(list.raft_id);
-            identity.incarnation = identity.incarnation.max(list.incarnation);
+            identity.epoch = identity.epoch.max(list.epoch);
             identity.managers = list.managers.iter().map(Into::into).collect();
         })?;
-        let moves = should_manage && is_managing && before.raft_id.is_some_and(|seat| seat != list.raft_id);
+        let moves = should_manage && is_managing && before.raft_id.is_some_and(|member_id| member_id != list.raft_id);
         if moves {
-            tracing::info!(seat = ?before.raft_id, "switching to a new Raft member ID");
+            tracing::info!(member_id = ?before.raft_id, "switching to a new Raft member ID");
             if let Some(manager) = self.manager.swap(None) {
                 manager.stop().await;
             }
         }
         if moves || should_manage && !is_managing {
-            tracing::info!(seat = list.raft_id, "becoming a manager");
+            tracing::info!(member_id = list.raft_id, "becoming a manager");
             // An existing log belongs to an earlier, abandoned member ID of this node.
             log_identity::claim(&self.state_dir, list.raft_id)?;
             self.set_log_lost(None);
@@ -226,13 +226,13 @@ impl Member {
             return;
         }
         if let Some(manager) = self.manager.swap(None) {
-            tracing::error!(incarnation = %by, "the cluster was re-created without this manager");
+            tracing::error!(epoch = %by, "the cluster was re-created without this manager");
             manager.stop().await;
         }
         if let Err(error) = self.change_identity(|identity| identity.superseded = Some(by.0)) {
             tracing::warn!(error = format!("{error:#}"), "cannot record that this manager is outdated");
         }
-        self.refused.send_replace(Some(Denial::outdated(by)));
+        self.rejected.send_replace(Some(Denial::outdated(by)));
     }
 
     /// Discards the log of an earlier cluster epoch, so that this node can join the current one.
@@ -242,19 +242,19 @@ impl Member {
     pub async fn rejoin(&self) -> Result<()> {
         let _changing = self.changing.lock().await;
         let Some(by) = self.identity().superseded else {
-            if let Some(denial) = self.refused() {
+            if let Some(denial) = self.rejected() {
                 bail!("{denial}");
             }
             bail!("this node is already an active member of its cluster, so there is nothing to rejoin");
         };
         let identity = self.change_identity(|identity| {
             identity.raft_id = None;
-            identity.incarnation = by;
+            identity.epoch = by;
             identity.superseded = None;
         })?;
         log_identity::give_up(&self.state_dir)?;
         *self.lost.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        self.refused.send_replace(None);
+        self.rejected.send_replace(None);
         self.member_status.send_replace(member_status(&identity, false));
         Ok(())
     }
@@ -267,11 +267,11 @@ impl Member {
     /// written.
     pub async fn force_new_cluster(&self) -> Result<ClusterEpoch> {
         let _changing = self.changing.lock().await;
-        if let Some(denial) = self.refused() {
+        if let Some(denial) = self.rejected() {
             bail!("{denial}");
         }
         let identity = self.identity();
-        let Some(seat) = identity.raft_id else {
+        let Some(member_id) = identity.raft_id else {
             bail!(
                 "this node is a worker and does not have the cluster state; run this command on a surviving manager"
             );
@@ -291,43 +291,43 @@ impl Member {
             manager.stop().await;
         }
         let log_location =
-            log_location(&self.state_dir, self.cluster, &identity, seat, self.host_services.config.patient);
+            log_location(&self.state_dir, self.cluster, &identity, member_id, self.host_services.config.patient);
         let me = rswarm_raft::Member {
-            id: rswarm_raft::RaftId(seat),
+            id: rswarm_raft::RaftId(member_id),
             addr: identity.advertise_addr.clone(),
             node: identity.node.clone(),
         };
         let forced = force(log_location, me).await;
-        let incarnation = match &forced {
-            Ok(incarnation) => *incarnation,
-            Err(_) => ClusterEpoch(identity.incarnation),
+        let epoch = match &forced {
+            Ok(epoch) => *epoch,
+            Err(_) => ClusterEpoch(identity.epoch),
         };
         let identity = self.change_identity(|next| {
-            next.incarnation = incarnation.0;
+            next.epoch = epoch.0;
             if forced.is_ok() {
                 next.managers.retain(|manager| manager.node == identity.node);
             }
         })?;
         self.set_log_lost(None);
-        let started = self.start_manager(&identity, seat).await;
-        let incarnation = forced?;
+        let started = self.start_manager(&identity, member_id).await;
+        let epoch = forced?;
         started?;
         ensure!(
             self.lost().is_none(),
             "the Raft log was written but cannot be read back; see `rswarm status`"
         );
-        self.wait_for_epoch(incarnation).await?;
-        Ok(incarnation)
+        self.wait_for_epoch(epoch).await?;
+        Ok(epoch)
     }
 
     /// Waits until the state belongs to the new cluster epoch.
-    async fn wait_for_epoch(&self, incarnation: ClusterEpoch) -> Result<()> {
+    async fn wait_for_epoch(&self, epoch: ClusterEpoch) -> Result<()> {
         const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(20);
         let manager = self.manager().context("this manager has stopped")?;
         let view = manager.cluster().view().clone();
         let mut watch = view.watch();
         let reached = watch
-            .wait_for(|_| view.state().cluster().is_some_and(|cluster| cluster.incarnation == incarnation.0));
+            .wait_for(|_| view.state().cluster().is_some_and(|cluster| cluster.epoch == epoch.0));
         tokio::time::timeout(LEADERSHIP_TIMEOUT, reached)
             .await
             .with_context(|| {
@@ -353,7 +353,7 @@ async fn confirmed_leader(log: &rswarm_raft::Log) -> Option<String> {
 async fn force(location: LogLocation, me: rswarm_raft::Member) -> Result<ClusterEpoch> {
     let tail = u32::from_le_bytes(rswarm_proto::secret::random());
     let forced = crate::background::spawn_blocking(move || {
-        log_identity::ready(&location.state_dir, location.seat)?;
+        log_identity::ready(&location.state_dir, location.member_id)?;
         Ok(rswarm_raft::force_new_cluster(&location.config(), &me, tail)?)
     });
     let forced: Result<ClusterEpoch> = forced.await.context("the Raft log writer task failed")?;

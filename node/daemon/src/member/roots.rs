@@ -18,7 +18,7 @@ impl Denial {
     /// The error for a node that has missed the end of a rotation.
     pub(super) fn left_behind() -> Self {
         Self {
-            words: "the managers present certificates from a root CA that this node does not trust: the cluster's root \
+            message: "the managers present certificates from a root CA that this node does not trust: the cluster's root \
                     certificate was rotated while this node was offline, and the old one is no longer trusted"
                 .into(),
             fix: "run `rswarm leave --force`, then `rswarm join` with the token that `rswarm join-token` shows on a \

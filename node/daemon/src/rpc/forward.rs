@@ -272,7 +272,7 @@ async fn forward_to_leader(
             }
         };
         let failed = tokio::select! {
-            answer = send_request(channel, call.to_request(true)) => match answer {
+            reply = send_request(channel, call.to_request(true)) => match reply {
                 Ok(response) if is_unavailable(&response) && call.can_retry(finder, begun) => {
                     "leadership has just changed".into()
                 }

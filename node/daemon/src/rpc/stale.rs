@@ -12,11 +12,11 @@ use tonic::Response;
 /// How stale the state is on a manager whose log has this status.
 pub fn age(state: &State, log: &LogStatus) -> Age {
     let alone = log.is_leader() && log.voters.len() < 2;
-    let unheard = match alone {
+    let staleness = match alone {
         true => Some(Duration::ZERO),
         false => log.quorum_seen_at.map(|at| at.elapsed()),
     };
-    Age { index: state.index(), unheard }
+    Age { index: state.index(), staleness }
 }
 
 /// The state from which a read is served.

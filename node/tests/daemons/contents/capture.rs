@@ -1,6 +1,6 @@
 //! The packets on all links of a room, searched for a text.
 
-use crate::room::Room;
+use crate::sandbox::Sandbox;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};
 use std::net::UdpSocket;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ pub struct Capture {
 
 impl Capture {
     /// Searches all packets from now on with this function.
-    pub fn start(room: &Room, has: impl Fn(&[u8]) -> bool + Send + 'static) -> Self {
+    pub fn start(sandbox: &Sandbox, has: impl Fn(&[u8]) -> bool + Send + 'static) -> Self {
         let open =
             || socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::EthAll);
-        let socket = room.netns.run(open).expect("the namespace is there").expect("a socket for packets");
+        let socket = sandbox.netns.run(open).expect("the namespace is there").expect("a socket for packets");
         setsockopt(&socket, sockopt::RcvBufForce, &WAITING).expect("room for packets");
         // Any kind of socket reads in this way.
         let socket = UdpSocket::from(socket);

@@ -1,7 +1,7 @@
 //! Results that tools act on: specs that read back as they were sent, slots, filters, sizes, events and inspect fields.
 
-use super::{answer, done, filters, get, refused};
-use crate::room::{Node, Room, cluster};
+use super::{answer, done, filters, get, rejected};
+use crate::sandbox::{Node, Sandbox, cluster};
 use serde_json::{Value as Json, json};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -11,8 +11,8 @@ fn list(node: &Node<'_>, path: &str, filter: &Json) -> Vec<Json> {
 
 #[test]
 fn a_spec_reads_back_as_it_was_sent_after_a_restart_and_a_change_by_another_client() {
-    let Some(room) = Room::open() else { return };
-    let mut nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut nodes = cluster(&sandbox, 1, 0);
     let mut template = json!({
         "ContainerSpec": { "Image": "rswarm/demo", "Isolation": "default", "CapabilityAdd": ["NET_ADMIN"] },
         "Placement": { "Constraints": ["node.role == manager"] },
@@ -26,7 +26,7 @@ fn a_spec_reads_back_as_it_was_sent_after_a_restart_and_a_change_by_another_clie
     template["Placement"]["Constraints"][0] = json!("node.role  ==  manager");
     let version = get(&nodes[0], "/services/web")["Version"]["Index"].clone();
     done(&nodes[0], "POST", &format!("/services/web/update?version={version}"), &spec(&template));
-    nodes[0].rswarm(&["service", "rollback", "web"]).refused(1, &["previous spec"]);
+    nodes[0].rswarm(&["service", "rollback", "web"]).rejected(1, &["previous spec"]);
     nodes[0].rswarm(&["service", "update", "--label-add", "a=b", "web"]).done();
     nodes[0].stop();
     nodes[0].start();
@@ -44,8 +44,8 @@ fn a_spec_reads_back_as_it_was_sent_after_a_restart_and_a_change_by_another_clie
 
 #[test]
 fn the_slots_of_a_job_begin_at_zero_and_a_task_is_not_a_container() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let node = &nodes[0];
     let mode = json!({ "ReplicatedJob": { "MaxConcurrent": 2 } });
     let spec = json!({ "Name": "job", "Mode": mode, "TaskTemplate": { "ContainerSpec": { "Image": "rswarm/demo" } } });
@@ -56,14 +56,14 @@ fn the_slots_of_a_job_begin_at_zero_and_a_task_is_not_a_container() {
     slots.sort_unstable();
     assert_eq!(slots, [0, 1]);
     let task = tasks[0]["ID"].as_str().expect("an ID");
-    refused(node, "GET", &format!("/containers/{task}/json"), &Json::Null, 404, "No such container");
+    rejected(node, "GET", &format!("/containers/{task}/json"), &Json::Null, 404, "No such container");
     get(node, &format!("/containers/{task}/top"));
 }
 
 #[test]
 fn filters_sizes_events_and_details_describe_the_container() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let node = &nodes[0];
     let now = || SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970").as_secs_f64();
     let since = format!("{:.3}", now());
@@ -80,7 +80,7 @@ fn filters_sizes_events_and_details_describe_the_container() {
     node.until("it is healthy", |_| found(json!({ "health": ["healthy"], "expose": ["80"] })) == 1);
     assert_eq!((found(json!({ "name": [r"db|web\.[0-9]"] })), found(json!({ "expose": ["81"] }))), (1, 0));
     let invalid = filters(&json!({ "status": ["up"] }));
-    refused(node, "GET", &format!("/containers/json?filters={invalid}"), &Json::Null, 400, "status=up");
+    rejected(node, "GET", &format!("/containers/json?filters={invalid}"), &Json::Null, 400, "status=up");
 
     let details = get(node, "/containers/web.1/json");
     assert_eq!(details["Config"]["Healthcheck"]["Test"], json!(["TCP", "80"]));
@@ -120,8 +120,8 @@ fn filters_sizes_events_and_details_describe_the_container() {
 
 #[test]
 fn pruning_spares_what_is_new_or_has_an_excluded_label() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let node = &nodes[0];
     for kind in ["networks", "volumes"] {
         done(node, "POST", &format!("/{kind}/create"), &json!({ "name": "kept", "labels": { "keep": "" } }));
@@ -134,13 +134,13 @@ fn pruning_spares_what_is_new_or_has_an_excluded_label() {
     assert_eq!(prune("networks", json!({ "label!": ["keep"] }))["NetworksDeleted"], json!(["other"]));
     assert_eq!(prune("volumes", json!({ "label!": ["keep"] }))["VolumesDeleted"], json!(["other"]));
     let of_compose = json!({ "Name": "app_default", "Labels": { "com.docker.compose.network": "default" } });
-    refused(node, "POST", "/networks/create", &of_compose, 501, "rswarm up");
+    rejected(node, "POST", "/networks/create", &of_compose, 501, "rswarm up");
 }
 
 #[test]
 fn escape_sequences_in_a_spec_do_not_reach_the_terminal() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let (label, constraint) = ("note=x\x1b[2J", "node.labels.a==\x1b[2J");
     let create = [
         "service",

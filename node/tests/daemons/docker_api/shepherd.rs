@@ -1,13 +1,13 @@
 //! shepherd: a script around the docker command, which updates each service to the newest image of its tag.
 
 use super::{Docker, done, get};
-use crate::room::{Room, cluster};
+use crate::sandbox::{Sandbox, cluster};
 use serde_json::json;
 
 #[test]
 fn an_update_without_a_change_leaves_a_previous_spec() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let node = &nodes[0];
     let spec = json!({
         "Name": "web",
@@ -24,8 +24,8 @@ fn an_update_without_a_change_leaves_a_previous_spec() {
 
 #[test]
 fn the_commands_of_shepherd_succeed_for_a_service_that_never_changed() {
-    let Some(room) = Room::open().filter(|_| Docker::is_installed()) else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open().filter(|_| Docker::is_installed()) else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     let docker = Docker(&nodes[0]);
     docker.run(&["service", "create", "--name", "web", "rswarm/demo"]);
     assert!(!docker.run(&["version", "-f", "{{.Server.Version}}"]).trim().is_empty());

@@ -1,6 +1,6 @@
 //! The port for Docker's clients on other machines.
 
-use crate::room::{Node, Room, TIMEOUT};
+use crate::sandbox::{Node, Sandbox, TIMEOUT};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use std::fs;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 type Identity = (String, String);
 
 /// The certificate of a new authority, and a function that issues others.
-fn authority() -> (String, impl Fn(&str) -> Identity) {
+fn acme_server() -> (String, impl Fn(&str) -> Identity) {
     let mut params = rcgen::CertificateParams::new(Vec::<String>::new()).expect("no names");
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let key = rcgen::KeyPair::generate().expect("a key");
@@ -47,25 +47,26 @@ fn answer(node: &Node<'_>, root: &str, client: Option<&Identity>) -> Option<Stri
     };
     let name = ServerName::try_from("127.0.0.1").expect("an address");
     let client = rustls::ClientConnection::new(Arc::new(config), name).expect("a client");
-    let stream = node.room.netns.run(|| TcpStream::connect("127.0.0.1:2376")).expect("the namespace").ok()?;
+    let stream =
+        node.sandbox.netns.run(|| TcpStream::connect("127.0.0.1:2376")).expect("the namespace").ok()?;
     stream.set_read_timeout(Some(TIMEOUT)).expect("a time other than 0");
     let mut stream = rustls::StreamOwned::new(client, stream);
     stream.write_all(b"GET /version HTTP/1.0\r\n\r\n").ok()?;
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // A refusal arrives in place of the answer.
-    let _ = stream.read_to_end(&mut answer);
-    (!answer.is_empty()).then(|| String::from_utf8_lossy(&answer).into_owned())
+    let _ = stream.read_to_end(&mut response);
+    (!response.is_empty()).then(|| String::from_utf8_lossy(&response).into_owned())
 }
 
 #[test]
 fn clients_on_other_machines_need_a_certificate() {
-    let Some(room) = Room::open() else { return };
-    let ((root, issue), (other_root, issue_other)) = (authority(), authority());
+    let Some(sandbox) = Sandbox::open() else { return };
+    let ((root, issue), (other_root, issue_other)) = (acme_server(), acme_server());
     let (own, key) = issue("127.0.0.1");
-    let mut node = room.machine("n1");
+    let mut node = sandbox.machine("n1");
     let mut settings = "docker-addr = \"127.0.0.1:2376\"\n".to_owned();
     for (name, text) in [("ca", &root), ("cert", &own), ("key", &key)] {
-        let path = room.path(name);
+        let path = sandbox.path(name);
         fs::write(&path, text).expect("a file");
         settings += &format!("docker-tls-{name} = {path:?}\n");
     }
@@ -74,15 +75,15 @@ fn clients_on_other_machines_need_a_certificate() {
 
     let (ann, stranger) = (issue("ann"), issue_other("ann"));
     let is_served = |node: &Node<'_>, client: &Identity| {
-        answer(node, &root, Some(client)).is_some_and(|answer| answer.contains("\"ApiVersion\""))
+        answer(node, &root, Some(client)).is_some_and(|response| response.contains("\"ApiVersion\""))
     };
     node.until("the port is open", |node| is_served(node, &ann));
     assert_eq!(answer(&node, &root, None), None, "a client without a certificate");
     assert!(!is_served(&node, &stranger), "another authority has signed this one");
 
-    fs::write(room.path("ca"), "damaged").expect("a file");
+    fs::write(sandbox.path("ca"), "damaged").expect("a file");
     assert!(is_served(&node, &ann), "the former authority stays");
-    fs::write(room.path("ca"), &other_root).expect("a file");
+    fs::write(sandbox.path("ca"), &other_root).expect("a file");
     node.until("the new authority counts", |node| is_served(node, &stranger));
     assert!(!is_served(&node, &ann));
 }

@@ -3,7 +3,7 @@
 
 use super::{accepted, container, create, now, running, until, version, with_client};
 use crate::image_kit::{docker_archive, two_layers};
-use crate::room::{Room, cluster};
+use crate::sandbox::{Sandbox, cluster};
 use bollard::container::LogOutput;
 use bollard::exec::StartExecResults;
 use bollard::models::{
@@ -24,8 +24,8 @@ use serde_json::json;
 
 #[test]
 fn a_typed_client_reads_all_about_the_cluster() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     with_client(&nodes[0], async |docker| {
         daemon(&docker).await;
         members(&docker).await;
@@ -39,8 +39,8 @@ fn a_typed_client_reads_all_about_the_cluster() {
 
 #[test]
 fn a_typed_client_reads_all_about_the_containers_and_images_of_a_node() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     with_client(&nodes[0], async |docker| {
         let restart = json!({ "Condition": "any", "Delay": 1_000_000 });
         let spec = json!({
@@ -60,8 +60,8 @@ fn a_typed_client_reads_all_about_the_containers_and_images_of_a_node() {
 
 #[test]
 fn a_typed_client_makes_a_cluster_and_leaves_it() {
-    let Some(room) = Room::open() else { return };
-    let nodes = [room.daemon("n1"), room.daemon("n2")];
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = [sandbox.daemon("n1"), sandbox.daemon("n2")];
     let mut token = None;
     with_client(&nodes[0], async |docker| {
         let addr = Some("127.0.0.1:2377".to_owned());
@@ -260,8 +260,8 @@ async fn files(docker: &Docker, id: &str) {
     let file = docker.get_container_archive_info(id, Some(options)).await.expect("it is there");
     assert_eq!(file.name, "passwd");
     let options = DownloadFromContainerOptions { path: "/etc/passwd".into() };
-    let pieces: Vec<_> = docker.download_from_container(id, Some(options)).try_collect().await.expect("it");
-    let archive: Vec<u8> = pieces.iter().flatten().copied().collect();
+    let chunks: Vec<_> = docker.download_from_container(id, Some(options)).try_collect().await.expect("it");
+    let archive: Vec<u8> = chunks.iter().flatten().copied().collect();
     let options = UploadToContainerOptions { path: "/etc".into(), ..Default::default() };
     let copied = docker.upload_to_container(id, Some(options), body_full(archive.into())).await;
     copied.expect("it replaces itself");
@@ -289,13 +289,16 @@ async fn images(docker: &Docker) {
     let name = "127.0.0.1:9/box:1";
     let archive = docker_archive(&[name], &two_layers());
     let load = docker.import_image(ImportImageOptions::default(), body_full(archive.into()), None);
-    let told: Vec<_> = load.try_collect().await.expect("it is an image");
-    assert!(told.iter().any(|line| line.stream.as_ref().is_some_and(|text| text.contains(name))), "{told:?}");
+    let output: Vec<_> = load.try_collect().await.expect("it is an image");
+    assert!(
+        output.iter().any(|line| line.stream.as_ref().is_some_and(|text| text.contains(name))),
+        "{output:?}"
+    );
     docker.inspect_image(name).await.expect("it is there");
     docker.image_history(name).await.expect("its steps");
     docker.inspect_registry_image(name, None).await.expect("managers have it");
-    let pieces: Vec<_> = docker.export_image(name).try_collect().await.expect("an archive");
-    assert!(pieces.iter().flatten().count() > 1024);
+    let chunks: Vec<_> = docker.export_image(name).try_collect().await.expect("an archive");
+    assert!(chunks.iter().flatten().count() > 1024);
     // An image that cannot be sent is refused, and no archive begins.
     let own = docker.export_image("rswarm/demo").try_collect::<Vec<_>>().await.expect_err("nobody needs it");
     assert!(own.to_string().contains("is built into rswarm"), "{own}");

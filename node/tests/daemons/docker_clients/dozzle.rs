@@ -1,7 +1,7 @@
 //! Dozzle: the output of containers in a browser, with their use of resources, and a terminal.
 
 use super::{container, create, now, running, with_client};
-use crate::room::{Room, TIMEOUT, cluster};
+use crate::sandbox::{Sandbox, TIMEOUT, cluster};
 use bollard::Docker;
 use bollard::exec::StartExecResults;
 use bollard::models::ExecConfig;
@@ -13,8 +13,8 @@ use tokio::time::timeout;
 
 #[test]
 fn dozzle_follows_containers_with_their_output_and_their_use() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     with_client(&nodes[0], async |docker| {
         let begun = now();
         let spec = json!({

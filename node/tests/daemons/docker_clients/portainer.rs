@@ -1,15 +1,15 @@
 //! Portainer: its server takes snapshots of each node, and its agent finds its own place in the cluster.
 
 use super::{container, create, running, with_client};
-use crate::room::{Room, cluster};
+use crate::sandbox::{Sandbox, cluster};
 use bollard::Docker;
 use bollard::query_parameters::{ListContainersOptions, ListImagesOptions, ListVolumesOptions};
 use serde_json::json;
 
 #[test]
 fn portainer_takes_a_snapshot_and_its_agent_finds_its_place() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     with_client(&nodes[0], async |docker| {
         let stack = json!({ "com.docker.stack.namespace": "portainer" });
         let spec = json!({

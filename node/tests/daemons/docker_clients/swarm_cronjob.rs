@@ -2,7 +2,7 @@
 //! count up.
 
 use super::{accepted, create, filters, now, tasks, until, version, with_client};
-use crate::room::{Room, TIMEOUT, cluster};
+use crate::sandbox::{Sandbox, TIMEOUT, cluster};
 use bollard::Docker;
 use bollard::models::{Service, ServiceSpecModeReplicated, TaskState};
 use bollard::query_parameters::{EventsOptions, ListServicesOptions, UpdateServiceOptions};
@@ -13,8 +13,8 @@ use tokio::time::timeout;
 
 #[test]
 fn swarm_cronjob_runs_a_service_again_and_again() {
-    let Some(room) = Room::open() else { return };
-    let nodes = cluster(&room, 1, 0);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
     with_client(&nodes[0], async |docker| {
         let begun = now();
         let program = json!({ "Image": "rswarm/demo", "Command": ["/rswarm", "--version"] });

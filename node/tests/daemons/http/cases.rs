@@ -1,15 +1,15 @@
 //! Traefik labels and WebSockets, as used in real deployments.
 
 use super::ask;
-use crate::room::{Node, Room, TIMEOUT};
+use crate::sandbox::{Node, Sandbox, TIMEOUT};
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 
 /// A cluster of one node on which Traefik's labels count.
-fn labelled(room: &Room) -> Node<'_> {
-    let node = room.manager("n1");
+fn labelled(sandbox: &Sandbox) -> Node<'_> {
+    let node = sandbox.manager("n1");
     node.rswarm(&["http", "enable"]).done();
     node
 }
@@ -23,14 +23,14 @@ const LABELS: [&str; 4] = [
 
 #[test]
 fn all_tasks_of_a_labelled_service_answer() {
-    let Some(room) = Room::open() else { return };
-    let node = labelled(&room);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = labelled(&sandbox);
     let create = ["service", "create", "-q", "--name", "web", "--replicas", "3"];
     node.rswarm(&[&create[..], &LABELS, &["rswarm/demo"]].concat()).done();
     node.until("all of them answer within 30 requests", |_| {
         let slots = (0..30).filter_map(|_| {
-            let answer = room.exchange(80, "GET /", "a.test");
-            answer.lines().find_map(|line| line.strip_prefix("slot: ")).map(str::to_owned)
+            let response = sandbox.exchange(80, "GET /", "a.test");
+            response.lines().find_map(|line| line.strip_prefix("slot: ")).map(str::to_owned)
         });
         slots.collect::<BTreeSet<String>>().len() == 3
     });
@@ -38,13 +38,13 @@ fn all_tasks_of_a_labelled_service_answer() {
 
 #[test]
 fn a_route_whose_middleware_is_missing_answers_503_and_why_names_it() {
-    let Some(room) = Room::open() else { return };
-    let node = labelled(&room);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = labelled(&sandbox);
     let missing = ["-l", "traefik.http.routers.web.middlewares=auth@file"];
     let create = ["service", "create", "-q", "--name", "web"];
     node.rswarm(&[&create[..], &LABELS, &missing, &["rswarm/demo"]].concat()).done();
-    node.until("its route is shut", |_| ask(&room, "a.test") == "HTTP/1.1 503 Service Unavailable");
-    node.rswarm(&["http", "why", "http://a.test/"]).refused(1, &["auth@file"]);
+    node.until("its route is shut", |_| ask(&sandbox, "a.test") == "HTTP/1.1 503 Service Unavailable");
+    node.rswarm(&["http", "why", "http://a.test/"]).rejected(1, &["auth@file"]);
     assert!(node.rswarm(&["status"]).out.contains("auth@file"));
 }
 
@@ -64,13 +64,13 @@ while (my $client = $port->accept) {
 
 #[test]
 fn a_web_socket_outlives_a_hundred_routes_and_the_daemon() {
-    let Some(room) = Room::open() else { return };
+    let Some(sandbox) = Sandbox::open() else { return };
     if !Path::new("/usr/bin/perl").exists() {
         eprintln!("skipped: the task is a program for perl");
         return;
     }
-    let mut node = room.manager("n1");
-    let program = room.path("echo.pl");
+    let mut node = sandbox.manager("n1");
+    let program = sandbox.path("echo.pl");
     std::fs::write(&program, ECHO).expect("a file");
     // The image has no programs of its own.
     let parts = ["/usr", "/lib", "/lib64"].into_iter().filter(|part| Path::new(part).exists());
@@ -89,14 +89,14 @@ fn a_web_socket_outlives_a_hundred_routes_and_the_daemon() {
         stream.set_read_timeout(Some(TIMEOUT))?;
         let head = "GET / HTTP/1.1\r\nHost: a.test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
         stream.write_all(head.as_bytes())?;
-        let mut answer = BufReader::new(stream.try_clone()?);
+        let mut response = BufReader::new(stream.try_clone()?);
         let mut line = String::new();
-        answer.read_line(&mut line)?;
+        response.read_line(&mut line)?;
         let is_open = line.starts_with("HTTP/1.1 101 ");
-        while answer.read_line(&mut line)? > 2 {}
+        while response.read_line(&mut line)? > 2 {}
         if is_open { Ok(stream) } else { Err(std::io::Error::other(line)) }
     };
-    let open = || room.netns.run(open).expect("the namespace is there").ok();
+    let open = || sandbox.netns.run(open).expect("the namespace is there").ok();
     node.until("the task answers", |_| open().is_some());
     let mut stream = open().expect("it has just answered");
     let mut echo = |after: &str| {

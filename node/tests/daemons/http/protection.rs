@@ -1,23 +1,23 @@
 //! Routes that protect a site, and reports of what a visitor would get.
 
 use super::ask;
-use crate::room::Room;
+use crate::sandbox::Sandbox;
 use crate::tls;
 
 const OK: &str = "HTTP/1.1 200 OK";
 /// The password is `secret`.
 const USERS: &str = "ann:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n";
 
-fn write(room: &Room, name: &str, text: &str) -> String {
-    std::fs::write(room.path(name), text).expect("a file");
-    room.path(name).to_str().expect("a readable path").to_owned()
+fn write(sandbox: &Sandbox, name: &str, text: &str) -> String {
+    std::fs::write(sandbox.path(name), text).expect("a file");
+    sandbox.path(name).to_str().expect("a readable path").to_owned()
 }
 
 #[test]
 fn a_stack_protects_its_routes_with_its_own_secret_config_and_auth_service() {
-    let Some(room) = Room::open() else { return };
-    let mut node = room.manager("n1");
-    write(&room, "users", USERS);
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut node = sandbox.manager("n1");
+    write(&sandbox, "users", USERS);
     let file = "services:
   auth: {image: rswarm/demo}
   web:
@@ -29,33 +29,33 @@ fn a_stack_protects_its_routes_with_its_own_secret_config_and_auth_service() {
 secrets: {users: {file: ./users}}
 configs: {page: {content: Back at noon}}
 ";
-    node.rswarm(&["stack", "deploy", "-c", &write(&room, "stack.yaml", file), "shop"]).done();
-    let login = || room.exchange(80, "GET /", "a.test\r\nAuthorization: Basic YW5uOnNlY3JldA==");
+    node.rswarm(&["stack", "deploy", "-c", &write(&sandbox, "stack.yaml", file), "shop"]).done();
+    let login = || sandbox.exchange(80, "GET /", "a.test\r\nAuthorization: Basic YW5uOnNlY3JldA==");
     node.until("the password is accepted", |_| login().starts_with(OK));
-    assert_eq!(ask(&room, "a.test"), "HTTP/1.1 401 Unauthorized");
-    assert!(room.exchange(80, "GET /", "b.test").ends_with("Back at noon"));
-    node.until("the auth service lets requests pass", |_| ask(&room, "c.test") == OK);
-    assert!(room.exchange(80, "GET /", "c.test").contains("x-checked: yes, by auth"));
+    assert_eq!(ask(&sandbox, "a.test"), "HTTP/1.1 401 Unauthorized");
+    assert!(sandbox.exchange(80, "GET /", "b.test").ends_with("Back at noon"));
+    node.until("the auth service lets requests pass", |_| ask(&sandbox, "c.test") == OK);
+    assert!(sandbox.exchange(80, "GET /", "c.test").contains("x-checked: yes, by auth"));
 
     node.stop();
-    assert_eq!(ask(&room, "a.test"), "HTTP/1.1 401 Unauthorized");
+    assert_eq!(ask(&sandbox, "a.test"), "HTTP/1.1 401 Unauthorized");
     node.start();
-    let other = write(&room, "other", "bob:{SHA}x=\n");
+    let other = write(&sandbox, "other", "bob:{SHA}x=\n");
     node.until("the secret is updated", |node| {
         node.rswarm(&["secret", "update", "shop_users", &other]).code == 0
     });
     node.until("the former password is rejected", |_| login().starts_with("HTTP/1.1 401 "));
     node.rswarm(&["service", "scale", "shop_auth=0"]).done();
     node.until("nothing passes without the auth service", |_| {
-        ask(&room, "c.test") == "HTTP/1.1 502 Bad Gateway"
+        ask(&sandbox, "c.test") == "HTTP/1.1 502 Bad Gateway"
     });
-    node.rswarm(&["http", "why", "http://c.test"]).refused(1, &["shop_auth is scaled to 0"]);
+    node.rswarm(&["http", "why", "http://c.test"]).rejected(1, &["shop_auth is scaled to 0"]);
 }
 
 #[test]
 fn container_labels_use_the_images_port_and_are_previewed_before_they_are_published() {
-    let Some(room) = Room::open() else { return };
-    let node = room.manager("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
     let rule = "--container-label=traefik.http.routers.web.rule=Host(`a.test`)";
     node.rswarm(&["service", "create", "-q", "--name", "web", rule, "rswarm/demo"]).done();
     let preview = node.rswarm(&["http", "enable", "--dry-run"]);
@@ -66,13 +66,13 @@ fn container_labels_use_the_images_port_and_are_previewed_before_they_are_publis
     node.rswarm(&["http", "enable", "--exposed-by-default=false"]).done();
     assert_eq!(node.rswarm(&["http", "ls", "-q"]).done(), "");
     node.rswarm(&["service", "update", "-q", "--label-add", "traefik.enable=true", "web"]).done();
-    node.until("requests reach the exposed port", |_| ask(&room, "a.test") == OK);
+    node.until("requests reach the exposed port", |_| ask(&sandbox, "a.test") == OK);
 }
 
 #[test]
 fn status_names_routes_without_a_certificate_or_an_open_port() {
-    let Some(room) = Room::open() else { return };
-    let node = room.manager("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
     let routes = ["--http", "https://sec.example.com", "--http", "a.test=8080"];
     let created =
         node.rswarm(&[&["service", "create", "-d", "--name", "web"][..], &routes, &["rswarm/demo"]].concat());
@@ -81,16 +81,16 @@ fn status_names_routes_without_a_certificate_or_an_open_port() {
         let status = node.rswarm(&["status"]).out;
         status.contains("no certificate") && status.contains("listens on port 8080")
     });
-    node.rswarm(&["http", "why", "http://sec.example.com/"]).refused(1, &["no certificate"]);
+    node.rswarm(&["http", "why", "http://sec.example.com/"]).rejected(1, &["no certificate"]);
 }
 
 #[test]
 fn an_unusable_certificate_is_rejected_and_the_former_one_stays() {
-    let Some(room) = Room::open() else { return };
-    let node = room.manager("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
     let [old, new] =
         [(); 2].map(|()| rcgen::generate_simple_self_signed(["a.test".to_owned()]).expect("a certificate"));
-    let good = write(&room, "good", &(old.cert.pem() + &old.signing_key.serialize_pem()));
+    let good = write(&sandbox, "good", &(old.cert.pem() + &old.signing_key.serialize_pem()));
     node.rswarm(&["secret", "create", "--label", "rswarm.certificate", "cert", &good]).done();
     node.rswarm(&["service", "create", "-q", "--name", "web", "--http", "https://a.test", "rswarm/demo"])
         .done();
@@ -102,19 +102,19 @@ fn an_unusable_certificate_is_rejected_and_the_former_one_stays() {
         (new.cert.pem() + &old.signing_key.serialize_pem(), "does not match"),
         (new.cert.pem(), "no unencrypted private key"),
     ] {
-        node.rswarm(&["secret", "update", "cert", &write(&room, "bad", &pem)])
-            .refused(1, &["secret cert", reason]);
+        node.rswarm(&["secret", "update", "cert", &write(&sandbox, "bad", &pem)])
+            .rejected(1, &["secret cert", reason]);
     }
     node.until("the former one is served", |_| {
-        tls::get(&room, &old.cert.pem(), "a.test").is_some_and(|it| it.status == OK)
+        tls::get(&sandbox, &old.cert.pem(), "a.test").is_some_and(|it| it.status == OK)
     });
     assert!(node.rswarm(&["http", "ls", "--format", "{{.Certificate}}"]).done().starts_with("until "));
 }
 
 #[test]
 fn private_names_get_certificates_from_the_clusters_ca_which_are_replaced_on_request() {
-    let Some(room) = Room::open() else { return };
-    let node = room.manager("n1");
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
     node.rswarm(&["http", "enable"]).done();
     node.rswarm(&[
         "service",
@@ -130,10 +130,10 @@ fn private_names_get_certificates_from_the_clusters_ca_which_are_replaced_on_req
     let root = node.rswarm(&["http", "ca"]).done();
     assert!(!root.contains("PRIVATE KEY"));
     let served =
-        || tls::get(&room, &root, "a.app.internal").filter(|it| it.status == OK).map(|it| it.certificate);
+        || tls::get(&sandbox, &root, "a.app.internal").filter(|it| it.status == OK).map(|it| it.certificate);
     node.until("the host has a certificate", |_| served().is_some());
     let first = served();
     assert!(node.rswarm(&["http", "renew", "a.app.internal"]).done().contains("*.app.internal: issued"));
     node.until("it has another", |_| served().is_some_and(|it| Some(it) != first));
-    node.rswarm(&["http", "renew", "b.internal"]).refused(1, &["no HTTPS route names it"]);
+    node.rswarm(&["http", "renew", "b.internal"]).rejected(1, &["no HTTPS route names it"]);
 }

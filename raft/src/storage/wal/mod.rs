@@ -93,7 +93,7 @@ pub(crate) enum Op {
     /// Starts a new cluster epoch: its number, a vote for this manager, and the entry that makes
     /// it the only member.
     Force {
-        incarnation: ClusterEpoch,
+        epoch: ClusterEpoch,
         vote: Vote,
         entry: Entry,
         done: Done,
@@ -122,12 +122,12 @@ impl Wal {
         identity: Identity,
         key: Arc<MasterKey>,
         segment_bytes: u64,
-        incarnation: ClusterEpoch,
+        epoch: ClusterEpoch,
         media: &Media,
     ) -> Result<(Self, Recovered), OpenError> {
         let (mut recovered, old) = recover(dir, identity, &key)?;
         if old.is_empty() {
-            recovered.incarnation = incarnation;
+            recovered.epoch = epoch;
         }
 
         let spares = Spares::new(dir, segment_bytes, media.gauge.clone())
@@ -147,7 +147,7 @@ impl Wal {
                 purged: recovered.purged.map(LogIdPb::from),
                 last: recovered.last.map(LogIdPb::from),
                 next: recovered.next,
-                incarnation: recovered.incarnation.0,
+                epoch: recovered.epoch.0,
             },
             segment: None,
             buffer: Vec::with_capacity(64 << 10),
@@ -198,7 +198,7 @@ impl Wal {
             return simulated.push(op);
         }
         if let Err(unsent) = self.ops.send(op) {
-            refuse(unsent.0, closed);
+            reject(unsent.0, closed);
         }
     }
 
@@ -229,7 +229,7 @@ fn closed() -> io::Error {
     io::Error::other("the log is closed")
 }
 
-fn refuse(op: Op, error: impl Fn() -> io::Error) {
+fn reject(op: Op, error: impl Fn() -> io::Error) {
     match op {
         Op::Append { done, .. }
         | Op::Vote { done, .. }
@@ -284,13 +284,13 @@ impl Writer {
         self.finish();
         drop(self.spares);
         while let Ok(op) = queue.try_recv() {
-            refuse(op, closed);
+            reject(op, closed);
         }
     }
 
     fn take(&mut self, op: Op) {
         if let Some(reason) = &self.failed {
-            return refuse(op, || io::Error::other(reason.clone()));
+            return reject(op, || io::Error::other(reason.clone()));
         }
         // The caller is only registered once its records are in the buffer, since adding them may flush it.
         let (done, taken) = match op {
@@ -317,9 +317,7 @@ impl Writer {
                 (Some(done), put)
             }
             Op::Purge { upto, done } => (Some(done), self.purge(upto)),
-            Op::Force { incarnation, vote, entry, done } => {
-                (Some(done), self.force(incarnation, vote, &entry))
-            }
+            Op::Force { epoch, vote, entry, done } => (Some(done), self.force(epoch, vote, &entry)),
             Op::Close => unreachable!("the caller ends its loop on it"),
         };
         if let Some(done) = done {
@@ -349,10 +347,10 @@ impl Writer {
         segment.max_index = segment.max_index.max(Some(id.index));
     }
 
-    fn force(&mut self, incarnation: ClusterEpoch, vote: Vote, entry: &Entry) -> io::Result<()> {
-        let forced = Forced { incarnation: incarnation.0, vote: vote.into(), entry: entry.into() };
+    fn force(&mut self, epoch: ClusterEpoch, vote: Vote, entry: &Entry) -> io::Result<()> {
+        let forced = Forced { epoch: epoch.0, vote: vote.into(), entry: entry.into() };
         self.put(Kind::Forced(forced))?;
-        self.state.incarnation = incarnation.0;
+        self.state.epoch = epoch.0;
         self.state.vote = Some(vote.into());
         self.appended(entry.log_id);
         Ok(())

@@ -22,7 +22,7 @@ pub(crate) struct Recovered {
     /// The log id before `next`, if an entry was ever written.
     pub(crate) last: Option<LogId>,
     pub(crate) entries: VecDeque<Entry>,
-    pub(crate) incarnation: ClusterEpoch,
+    pub(crate) epoch: ClusterEpoch,
     /// The index the next entry will have.
     pub(super) next: u64,
     began: bool,
@@ -96,7 +96,7 @@ impl Recovered {
             Kind::State(state) => self.replay_state(state)?,
             Kind::Entry(entry) => return self.replay_entry(entry).map(Some),
             Kind::Forced(forced) => {
-                self.incarnation = ClusterEpoch(forced.incarnation);
+                self.epoch = ClusterEpoch(forced.epoch);
                 self.vote = Some(forced.vote.into());
                 return self.replay_entry(forced.entry).map(Some);
             }
@@ -158,7 +158,7 @@ impl Recovered {
         self.purged = state.purged.map(LogId::from);
         self.last = state.last.map(LogId::from);
         self.next = state.next;
-        self.incarnation = ClusterEpoch(state.incarnation.max(ClusterEpoch::FIRST.0));
+        self.epoch = ClusterEpoch(state.epoch.max(ClusterEpoch::FIRST.0));
         Ok(())
     }
 }

@@ -32,14 +32,14 @@ pub(super) struct State {
     pub(super) next: u64,
     /// 0 in logs that predate cluster epochs, which means the first.
     #[prost(uint64, tag = "6")]
-    pub(super) incarnation: u64,
+    pub(super) epoch: u64,
 }
 
 /// The start of a new cluster epoch: a single record, so that it is atomic.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(super) struct Forced {
     #[prost(uint64, tag = "1")]
-    pub(super) incarnation: u64,
+    pub(super) epoch: u64,
     #[prost(message, required, tag = "2")]
     pub(super) vote: VotePb,
     /// The entry with the new membership.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use super::{Op, Writer, closed, refuse};
+use super::{Op, Writer, closed, reject};
 use crate::sim::{Disk, Sim};
 
 /// Interval of the checks for space on a full disk.
@@ -36,7 +36,7 @@ impl Simulated {
 
     pub(super) fn push(&self, op: Op) {
         if let Err(unsent) = self.ops.send(op) {
-            refuse(unsent.0, closed);
+            reject(unsent.0, closed);
         }
     }
 
@@ -58,7 +58,7 @@ async fn run(shared: Shared, mut queue: UnboundedReceiver<Op>, disk: Disk, sim: 
         while let Some(op) = next {
             match shared.writer().as_mut() {
                 Some(writer) => writer.take(op),
-                None => refuse(op, closed),
+                None => reject(op, closed),
             }
             next = queue.try_recv().ok();
         }

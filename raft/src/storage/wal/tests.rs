@@ -31,9 +31,9 @@ fn open(dir: &Path) -> Result<(Wal, Recovered), OpenError> {
 type Notify = oneshot::Receiver<io::Result<()>>;
 
 fn told(op: impl FnOnce(Done) -> Op, wal: &Wal) -> Notify {
-    let (done, told) = oneshot::channel();
+    let (done, output) = oneshot::channel();
     wal.push(op(Done::Notify(done)));
-    told
+    output
 }
 
 fn append(wal: &Wal, entries: Vec<Entry>) -> Notify {
@@ -212,8 +212,8 @@ fn after_a_failed_sync_nothing_is_acknowledged() {
     wal.fail_sync.store(true, Ordering::Relaxed);
     assert!(append(&wal, vec![entry(1, 1, 10)]).blocking_recv().unwrap().is_err());
     wal.fail_sync.store(false, Ordering::Relaxed);
-    let refused = append(&wal, vec![entry(1, 2, 10)]).blocking_recv().unwrap().unwrap_err();
-    assert!(refused.to_string().contains("reopened"), "{refused}");
+    let rejected = append(&wal, vec![entry(1, 2, 10)]).blocking_recv().unwrap().unwrap_err();
+    assert!(rejected.to_string().contains("reopened"), "{rejected}");
     drop(wal);
     let (_, recovered) = open(dir.path()).unwrap();
     assert!(indexes(&recovered).starts_with(&[0]));

@@ -1,5 +1,5 @@
 use super::*;
-use crate::admission::{Answer, Request, admit};
+use crate::admission::{Request, RequestResult, admit};
 use crate::model::{ContentFile, ContentSpec, DeclaredService, EnvVar, Joined, NetworkSpec, Observed};
 use crate::state::UNREFERENCED_PAYLOAD_TTL;
 use crate::testing::{Testbed, spec, testbed, with_task};
@@ -14,7 +14,7 @@ fn web(value: &str) -> DeclaredService {
         let container = &mut task.containers[0];
         container.env = vec![EnvVar { name: "A".into(), value: value.into() }];
         let (name, mode) = ("conf".into(), ContentFile::MODE);
-        container.profile.configs = vec![ContentFile { name, mode, ..ContentFile::default() }];
+        container.options.configs = vec![ContentFile { name, mode, ..ContentFile::default() }];
     });
     DeclaredService { spec, fields: ["env", "configs"].map(str::to_owned).into(), networks: Vec::new() }
 }
@@ -32,14 +32,14 @@ fn apply(testbed: &mut Testbed, set: DeclaredSet) {
 }
 
 fn rollback(testbed: &mut Testbed, to: Option<u64>) -> String {
-    testbed.words(&Request::RollbackSet { owner: "shop".into(), to })
+    testbed.message(&Request::RollbackSet { owner: "shop".into(), to })
 }
 
 /// The service's environment variable, config content and replica count.
 fn runs(testbed: &Testbed) -> (String, String, Option<u32>) {
     let spec = &testbed.state.service_named("web").expect("it exists").spec;
     let container = &spec.task.containers[0];
-    let payload = testbed.state.payload(container.profile.configs[0].payload).expect("its bytes are kept");
+    let payload = testbed.state.payload(container.options.configs[0].payload).expect("its bytes are kept");
     let text = String::from_utf8_lossy(&payload.bytes.0).into_owned();
     (container.env[0].value.clone(), text, spec.mode.replicas())
 }
@@ -85,7 +85,7 @@ fn a_set_that_changes_nothing_is_no_entry_and_no_release() {
     let payload = testbed.payload(b"text");
     let set = shop(vec![conf(payload)], vec![web("1")]);
     apply(&mut testbed, set.clone());
-    let nothing = Ok((Vec::new(), Answer::Done));
+    let nothing = Ok((Vec::new(), RequestResult::Done));
     let request = Request::By { author: "ann".into(), request: Box::new(Request::ApplySet(set)) };
     assert_eq!(admit(&testbed.state, &request, testbed.now), nothing);
     let request = Request::RollbackSet { owner: "shop".into(), to: Some(1) };
@@ -101,7 +101,7 @@ fn a_release_gives_a_service_one_new_revision() {
     }
     let service = testbed.state.service_named("web").expect("it exists").clone();
     assert_eq!((service.revision, service.previous.len()), (2, 1));
-    assert_eq!(testbed.words(&Request::RollbackService { service: "web".into(), to: None }), "done");
+    assert_eq!(testbed.message(&Request::RollbackService { service: "web".into(), to: None }), "done");
     assert_eq!(runs(&testbed), ("1".into(), "old".into(), Some(1)));
 }
 
@@ -148,8 +148,11 @@ fn the_last_ten_releases_are_kept() {
     }
     let numbers: Vec<u64> = releases(&testbed).iter().map(|(number, _)| *number).collect();
     assert_eq!(numbers, (3..=12).collect::<Vec<_>>());
-    let told = rollback(&mut testbed, Some(2));
-    assert!(told.starts_with("NotFound: ") && told.contains("release 2; available releases: 3, 4"), "{told}");
+    let output = rollback(&mut testbed, Some(2));
+    assert!(
+        output.starts_with("NotFound: ") && output.contains("release 2; available releases: 3, 4"),
+        "{output}"
+    );
 }
 
 #[test]
@@ -178,7 +181,7 @@ fn all_objects_of_an_owner_are_removed_with_its_releases() {
     assert_eq!(testbed.state.services().count(), 3, "a set only prunes objects that were declared");
     testbed.settle();
     let remove = Request::RemoveSet { owner: "shop".into() };
-    assert_eq!(testbed.words(&remove), "done");
+    assert_eq!(testbed.message(&remove), "done");
     let names: Vec<&str> = testbed.state.services().map(|service| service.spec.name.as_str()).collect();
     assert_eq!((names, testbed.state.contents().count(), releases(&testbed).len()), (vec!["other"], 0, 0));
     assert!(testbed.state.network_named("back").is_some(), "a task still uses it");
@@ -186,5 +189,5 @@ fn all_objects_of_an_owner_are_removed_with_its_releases() {
     testbed.report(task, Observed::Shutdown);
     testbed.tick();
     assert!(testbed.state.network_named("back").is_none());
-    assert_eq!(testbed.words(&remove), "NotFound: nothing is deployed under the name shop");
+    assert_eq!(testbed.message(&remove), "NotFound: nothing is deployed under the name shop");
 }

@@ -10,7 +10,7 @@ use crate::{
         Accept, Mesh,
         thread::tests::{NAMES, config, device, net, packet, routes},
     },
-    testing::{Authority, eventually},
+    testing::{TestCa, eventually},
 };
 
 /// The longest time from a panic until packets arrive again.
@@ -24,7 +24,7 @@ struct Member {
 }
 
 impl Member {
-    fn start(authority: &Authority, at: usize) -> Self {
+    fn start(authority: &TestCa, at: usize) -> Self {
         let (mesh, events, accept) = Mesh::start(config(at, authority, None)).unwrap();
         let (device, theirs) = device();
         mesh.add_device(net(), theirs);
@@ -74,7 +74,7 @@ async fn exchange(members: &[Member; 2], word: &str) -> Duration {
 
 #[tokio::test]
 async fn packets_arrive_within_half_a_second_of_a_panic_over_bytes_of_containers_or_peers() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let mut members = [0, 1].map(|at| Member::start(&authority, at));
     let underlays = [0, 1].map(|at: usize| members[at].mesh.listen());
     for (at, member) in members.iter().enumerate() {
@@ -101,7 +101,7 @@ async fn packets_arrive_within_half_a_second_of_a_panic_over_bytes_of_containers
 
 #[tokio::test]
 async fn a_thread_that_panics_on_every_read_restarts_at_most_three_times_a_second() {
-    let mut member = Member::start(&Authority::new(), 0);
+    let mut member = Member::start(&TestCa::new(), 0);
     let begun = Instant::now();
     for _ in 0..8 {
         member.send(&packet(0, FROM_CONTAINER));

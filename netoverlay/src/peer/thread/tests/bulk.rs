@@ -81,7 +81,7 @@ impl Pair {
 
 #[test]
 fn large_packets_arrive_whole_whether_their_shape_was_foreseen_or_not() {
-    let mut pair = Pair::new(&Authority::new());
+    let mut pair = Pair::new(&TestCa::new());
     pair.until_sealed();
     let mut stream = Stream::new(0, 40_000);
     // Full segments only; a last segment of one byte; single packets; more segments than there are frames.
@@ -101,7 +101,7 @@ fn large_packets_arrive_whole_whether_their_shape_was_foreseen_or_not() {
 
 #[test]
 fn a_large_packet_arrives_whole_when_the_key_is_used_up_within_it() {
-    let mut pair = Pair::new(&Authority::new());
+    let mut pair = Pair::new(&TestCa::new());
     pair.until_sealed();
     let mut stream = Stream::new(0, 40_000);
     pair.stream(&mut stream, 44 * SIZE);

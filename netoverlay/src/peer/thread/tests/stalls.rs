@@ -32,7 +32,7 @@ impl Pair {
 
 #[test]
 fn nodes_stay_connected_when_the_old_connection_and_a_new_dial_respond_together() {
-    let mut pair = Pair::new(&Authority::new());
+    let mut pair = Pair::new(&TestCa::new());
     // Connections are driven in the order of their handles, so both orders are tried.
     for round in 0..8 {
         pair.run_alone(0, Duration::from_millis(503));
@@ -46,7 +46,7 @@ fn nodes_stay_connected_when_the_old_connection_and_a_new_dial_respond_together(
 #[test]
 fn nodes_reconnect_after_random_stalls() {
     const STALLS_MS: [u64; 8] = [0, 3, 15, 210, 503, 1_100, 2_020, 11_000];
-    let mut pair = Pair::new(&Authority::new());
+    let mut pair = Pair::new(&TestCa::new());
     for seed in 0..60 {
         let mut random = crate::testing::Random::new(seed);
         for _ in 0..8 {

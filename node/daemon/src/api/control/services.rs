@@ -2,11 +2,11 @@
 
 use super::super::hidden;
 use super::super::image_digests::ResolvedImages;
-use super::{Control, by, is_repeated, refused, request_id, spec, updated, version};
+use super::{Control, by, is_repeated, rejected, request_id, spec, updated, version};
 use crate::rpc::Reply;
 use crate::rpc::container_access::is_viewer;
 use rswarm_control::admission::{
-    Answer, Rejection, Request as AdmissionRequest, TaskSelection, find_service,
+    RequestResult, Rejection, Request as AdmissionRequest, TaskSelection, find_service,
 };
 use rswarm_control::model::{Service, Task};
 use rswarm_control::{NodeId, ServiceId, convergence, service_warnings, volumes};
@@ -34,8 +34,8 @@ impl Control {
             warnings.extend(volumes::missed(&self.cluster()?.state(), &spec, None));
         }
         let operation = AdmissionRequest::CreateService { spec, networks: request.networks };
-        let (answer, state, commit) = self.commit(request_id, by(request.author, operation)).await?;
-        let Answer::Service(id) = answer else { return Err(Status::internal("no service was created")) };
+        let (response, state, commit) = self.commit(request_id, by(request.author, operation)).await?;
+        let RequestResult::Service(id) = response else { return Err(Status::internal("no service was created")) };
         let version = state.service(id).map_or(0, |service| commit.version(service));
         let warnings = [warnings, service_warnings(&state, id)].concat();
         Ok(Response::new(pb::CreateServiceResponse { id: id.to_string(), warnings, version, images }))
@@ -49,7 +49,7 @@ impl Control {
         let request = request.into_inner();
         let state = self.fresh().await?;
         let repeated = is_repeated(&state, request_id);
-        let before = find_service(&state, &request.service).map_err(refused)?;
+        let before = find_service(&state, &request.service).map_err(rejected)?;
         let mut spec = spec(request.spec)?;
         let ResolvedImages { images, mut warnings } = match repeated {
             true => ResolvedImages::default(),
@@ -78,7 +78,7 @@ impl Control {
         let pb::RollbackServiceRequest { service, to, author, abandon_data } = request.into_inner();
         let state = self.fresh().await?;
         let repeated = is_repeated(&state, request_id);
-        let before = find_service(&state, &service).map_err(refused)?;
+        let before = find_service(&state, &service).map_err(rejected)?;
         let operation = AdmissionRequest::RollbackService { service: before.id.to_string(), to: version(to) };
         let (_, state, commit) =
             self.commit(request_id, by(author, operation.abandoning_data(abandon_data))).await?;
@@ -93,7 +93,7 @@ impl Control {
         let pb::PauseUpdateRequest { service, pause } = request.into_inner();
         let state = self.fresh().await?;
         let repeated = is_repeated(&state, request_id);
-        let before = find_service(&state, &service).map_err(refused)?;
+        let before = find_service(&state, &service).map_err(rejected)?;
         let operation = AdmissionRequest::PauseUpdate { service: before.id.to_string(), pause };
         let (_, state, commit) = self.commit(request_id, operation).await?;
         Ok(Response::new(updated((&state, commit), &before, repeated, Vec::new())))
@@ -107,7 +107,7 @@ impl Control {
         let pb::RebalanceRequest { services, author } = request.into_inner();
         let before = self.fresh().await?;
         let named: Result<Vec<_>, _> = services.iter().map(|name| find_service(&before, name)).collect();
-        let named: Vec<_> = named.map_err(refused)?.iter().map(|service| service.id).collect();
+        let named: Vec<_> = named.map_err(rejected)?.iter().map(|service| service.id).collect();
         let operation = by(author, AdmissionRequest::Rebalance { services });
         let (_, state, commit) = self.commit(request_id, operation).await?;
         let requested = |service: &&Arc<Service>| named.is_empty() || named.contains(&service.id);
@@ -133,14 +133,14 @@ impl Control {
             Ok(found) => (found.id.to_string(), found.spec.name.clone()),
             // A service that was already removed may still have tasks.
             Err(Rejection::NotFound(_)) if stop_grace_ns.is_some() => (service.clone(), service),
-            Err(error) => return Err(refused(error)),
+            Err(error) => return Err(rejected(error)),
         };
         let operation = match stop_grace_ns.map(Duration::from_nanos) {
             None => AdmissionRequest::RemoveService { service: id },
             Some(stop_grace) => AdmissionRequest::RemoveServiceWithin { service: id, stop_grace },
         };
-        let (answer, _) = self.admit(request_id, operation).await?;
-        let Answer::Service(id) = answer else { return Err(Status::internal("no service was removed")) };
+        let (response, _) = self.admit(request_id, operation).await?;
+        let RequestResult::Service(id) = response else { return Err(Status::internal("no service was removed")) };
         Ok(Response::new(pb::RemoveServiceResponse { id: id.to_string(), name }))
     }
 
@@ -155,9 +155,9 @@ impl Control {
         let services: Vec<Arc<Service>> = if named.is_empty() {
             state.services().cloned().collect()
         } else {
-            named.iter().map(|name| find_service(state, name)).collect::<Result<_, _>>().map_err(refused)?
+            named.iter().map(|name| find_service(state, name)).collect::<Result<_, _>>().map_err(rejected)?
         };
-        let mut answer = pb::ListServicesResponse {
+        let mut response = pb::ListServicesResponse {
             statuses: services
                 .iter()
                 .map(|service| convergence::task_counts(state, service).into())
@@ -168,9 +168,9 @@ impl Control {
                 .collect(),
         };
         if is_viewer {
-            hidden::services(&mut answer.services);
+            hidden::services(&mut response.services);
         }
-        view_state.answer(answer)
+        view_state.answer(response)
     }
 
     pub(super) async fn handle_list_tasks(
@@ -180,7 +180,7 @@ impl Control {
         let (view_state, is_viewer) = (self.read_state(&request).await?, is_viewer(&request));
         let state = &view_state.state;
         let pb::ListTasksRequest { services, nodes, tasks, brief } = request.into_inner();
-        let requested = TaskSelection::find(state, &services, &nodes, &tasks).map_err(refused)?;
+        let requested = TaskSelection::find(state, &services, &nodes, &tasks).map_err(rejected)?;
         let tasks: Vec<&Task> = requested.of(state).map(|task| &**task).collect();
         // Even thousands of tasks share only a few services and nodes.
         let services_of: BTreeMap<ServiceId, &String> =
@@ -190,7 +190,7 @@ impl Control {
             let service = state.service(*id)?;
             Some(format!("{} {}", service.spec.name, convergence::held(state, service)?))
         });
-        let mut answer = pb::ListTasksResponse {
+        let mut response = pb::ListTasksResponse {
             held: held.collect(),
             service_names: services_of.iter().map(|(id, name)| (id.to_string(), (*name).clone())).collect(),
             node_names: nodes_of
@@ -205,8 +205,8 @@ impl Control {
             },
         };
         if is_viewer {
-            hidden::tasks(&mut answer.tasks);
+            hidden::tasks(&mut response.tasks);
         }
-        view_state.answer(answer)
+        view_state.answer(response)
     }
 }

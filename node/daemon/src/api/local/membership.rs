@@ -314,7 +314,7 @@ impl Local {
                 addr: advertise.to_string(),
                 raft_id: member_id,
             }],
-            incarnation: ClusterEpoch::FIRST.0,
+            epoch: ClusterEpoch::FIRST.0,
             superseded: None,
         };
 
@@ -325,13 +325,13 @@ impl Local {
         let connections = member::connections(&identity)?;
         let me =
             rswarm_raft::Member { id: rswarm_raft::RaftId(member_id), addr: advertise.to_string(), node };
-        let incarnation = ClusterEpoch::FIRST;
+        let epoch = ClusterEpoch::FIRST;
         let patient = host_services.config.patient;
         let location = manager::LogLocation {
             state_dir: state_dir.clone(),
-            seat: member_id,
+            member_id: member_id,
             cluster,
-            incarnation,
+            epoch,
             patient,
         };
         let started = Manager::start(location, connections.1.clone(), Some(me)).await;
@@ -362,7 +362,7 @@ impl Local {
             worker_token,
             manager_token,
             addr: advertise.to_string(),
-            incarnation: ClusterEpoch::FIRST.0,
+            epoch: ClusterEpoch::FIRST.0,
             warnings,
         };
         self.daemon.set_membership(Membership::Active(member.clone()));
@@ -436,7 +436,7 @@ impl Local {
             listen_addr: listen_addr.to_string(),
             raft_id,
             managers: issued.managers.iter().map(Into::into).collect(),
-            incarnation: issued.incarnation.max(ClusterEpoch::FIRST.0),
+            epoch: issued.epoch.max(ClusterEpoch::FIRST.0),
             superseded: None,
         };
         let begun = match identity.save(&state_dir) {
@@ -481,7 +481,7 @@ impl Local {
                 "this node cannot participate in its cluster ({why}), so it cannot notify the managers; use --force to leave anyway"
             ),
             Membership::Active(member) => {
-                let wanted = member.refused().is_none();
+                let wanted = member.rejected().is_none();
                 if wanted {
                     if let Some(manager) = member.manager().filter(|_| !force) {
                         // A manager that was just promoted may have to catch up first. Without a quorum, its

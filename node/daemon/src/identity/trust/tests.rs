@@ -40,7 +40,7 @@ fn node_at(
         listen_addr: String::new(),
         raft_id: None,
         managers: Vec::new(),
-        incarnation: 1,
+        epoch: 1,
         superseded: None,
     }
 }
@@ -92,22 +92,22 @@ fn all_nodes_trust_each_other_at_every_step_of_a_rotation() {
     let old = Root::generate(CLUSTER, SystemTime::now()).unwrap();
     let (new, cross) = old.next(CLUSTER, SystemTime::now()).unwrap();
     let untold = node("untold", &old, None, &old, &[]);
-    let told = node("told", &old, None, &old, &[&new]);
+    let output = node("told", &old, None, &old, &[&new]);
     let moved = node("moved", &new, Some(&cross), &old, &[&new]);
     let moved_and_untold = node("early", &new, Some(&cross), &old, &[]);
     let done = node("done", &new, None, &new, &[]);
-    let of_old = [&untold, &told, &moved, &moved_and_untold];
+    let of_old = [&untold, &output, &moved, &moved_and_untold];
     for (one, other) in of_old.iter().flat_map(|one| of_old.iter().map(move |other| (one, other))) {
         assert!(meets(one, other), "{} calls {}", one.node, other.node);
     }
-    for other in [&moved, &told] {
+    for other in [&moved, &output] {
         assert_eq!(
             (meets(&done, other), meets(other, &done)),
             (other.node == "moved", other.node == "moved")
         );
     }
     assert!(!meets(&untold, &done) && !meets(&done, &untold), "one that was left behind");
-    assert_eq!(told.issuer(), Some(old.cert_pem.as_str()));
+    assert_eq!(output.issuer(), Some(old.cert_pem.as_str()));
     assert_eq!(moved.issuer(), Some(new.cert_pem.as_str()));
 }
 

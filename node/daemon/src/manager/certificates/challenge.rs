@@ -5,7 +5,7 @@ use super::{ORDER_TIMEOUT, Orders};
 use anyhow::{Context as _, Result, anyhow, bail};
 use instant_acme::{AuthorizationStatus, ChallengeType, Order, OrderStatus, RetryPolicy};
 use rswarm_control::certificates::{self, ChallengeMethod};
-use rswarm_control::model::ChallengeAnswer;
+use rswarm_control::model::ChallengeResponse;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -73,7 +73,7 @@ async fn solve_via_gateways(orders: &Orders, host: &str, order: &mut Order, by_t
     ensure_not_invalid(order).await?;
     let url = order.url().to_owned();
     let kind = if by_tls { ChallengeType::TlsAlpn01 } else { ChallengeType::Http01 };
-    let mut answers = Vec::new();
+    let mut challenge_responses = Vec::new();
     if order.state().status == OrderStatus::Pending {
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
@@ -85,13 +85,13 @@ async fn solve_via_gateways(orders: &Orders, host: &str, order: &mut Order, by_t
             let challenge =
                 challenge.context("the CA does not offer the required HTTP-01 or TLS-ALPN-01 challenge")?;
             let text = challenge.key_authorization().as_str().to_owned();
-            answers.push(ChallengeAnswer { host: host.into(), token: challenge.token.clone(), text, by_tls });
+            challenge_responses.push(ChallengeResponse { host: host.into(), token: challenge.token.clone(), text, by_tls });
         }
     }
-    if answers.is_empty() {
+    if challenge_responses.is_empty() {
         return Ok(());
     }
-    let index = orders.record(host, |existing, _| existing.accept(&url, answers)).await?;
+    let index = orders.record(host, |existing, _| existing.accept(&url, challenge_responses)).await?;
     orders.await_gateways(index).await;
     check(order, &kind).await
 }

@@ -16,7 +16,7 @@ pub(super) fn order_error(error: &anyhow::Error, pause: Option<Duration>) -> Opt
     if error.downcast_ref::<WriteError>().is_some_and(|it| !matches!(it, WriteError::Rejected(_))) {
         return None;
     }
-    let mut order_error = OrderError { words: format!("{error:#}"), pause, ..OrderError::default() };
+    let mut order_error = OrderError { message: format!("{error:#}"), pause, ..OrderError::default() };
     match error.downcast_ref::<Error>() {
         Some(Error::Api(problem)) if is(problem, "rateLimited") || problem.status == Some(429) => {
             let detail = problem.detail.as_deref().unwrap_or_default();
@@ -26,7 +26,7 @@ pub(super) fn order_error(error: &anyhow::Error, pause: Option<Duration>) -> Opt
         Some(Error::Api(problem)) if !is(problem, "badNonce") && !is(problem, "serverInternal") => {
             order_error.is_final = true;
             if is(problem, "externalAccountRequired") {
-                order_error.words += "; pass --acme-eab-kid and --acme-eab-secret to `rswarm http enable`";
+                order_error.message += "; pass --acme-eab-kid and --acme-eab-secret to `rswarm http enable`";
             }
         }
         Some(Error::Api(_) | Error::Other(_) | Error::Json(_)) => {

@@ -68,11 +68,11 @@ mod tests {
 
     #[test]
     fn an_authority_can_ask_for_a_pause() {
-        let asked = |status: u16, after: &str| {
+        let requested = |status: u16, after: &str| {
             let response = Response::builder().status(status).header(RETRY_AFTER, after).body(());
             retry_after_of(&response.expect("an answer").into_parts().0).map(|pause| pause.as_secs())
         };
-        assert_eq!((asked(429, "600"), asked(429, "soon")), (Some(600), Some(3600)));
-        assert_eq!((asked(503, "60"), asked(503, ""), asked(200, "3")), (Some(60), None, None));
+        assert_eq!((requested(429, "600"), requested(429, "soon")), (Some(600), Some(3600)));
+        assert_eq!((requested(503, "60"), requested(503, ""), requested(200, "3")), (Some(60), None, None));
     }
 }

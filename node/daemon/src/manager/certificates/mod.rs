@@ -20,7 +20,7 @@ use crate::rpc::dial::Dialer;
 use anyhow::{Context as _, Result, bail};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use rswarm_control::admission::{Answer, ContentSpec, Request};
+use rswarm_control::admission::{RequestResult, ContentSpec, Request};
 use rswarm_control::certificates::{self, Issuer, OrderError};
 use rswarm_control::ids::PayloadId;
 use rswarm_control::model::{
@@ -132,7 +132,7 @@ impl Orders {
             Issuer::Acme(acme) => {
                 let late = |_| {
                     Err(Some(OrderError {
-                        words: "timed out waiting for the CA".into(),
+                        message: "timed out waiting for the CA".into(),
                         ..OrderError::default()
                     }))
                 };
@@ -143,7 +143,7 @@ impl Orders {
             Ok(()) => tracing::info!(host, "obtained a certificate"),
             Err(None) => sleep(RETRY_INTERVAL).await,
             Err(Some(order_error)) => {
-                tracing::warn!(host, "cannot obtain a certificate: {}", order_error.words);
+                tracing::warn!(host, "cannot obtain a certificate: {}", order_error.message);
                 while certificates::issuer_of(&self.cluster.state(), &host) == Some(issuer)
                     && let Err(error) =
                         self.record(&host, |existing, now| existing.fail(&order_error, now)).await
@@ -278,7 +278,7 @@ impl Orders {
             }
         };
         match self.cluster.admit(&request).await?.0 {
-            Answer::Content(id) => Ok(id),
+            RequestResult::Content(id) => Ok(id),
             _ => bail!("unexpected response while storing the secret"),
         }
     }
@@ -286,7 +286,7 @@ impl Orders {
     /// Appends a payload to the log, for a later entry to reference.
     async fn add(&self, bytes: Vec<u8>) -> Result<PayloadId> {
         match self.cluster.admit(&Request::AddPayload(Opaque(bytes.into()))).await?.0 {
-            Answer::Payload(id) => Ok(id),
+            RequestResult::Payload(id) => Ok(id),
             _ => bail!("unexpected response while storing the payload"),
         }
     }

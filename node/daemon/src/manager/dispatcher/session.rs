@@ -63,7 +63,7 @@ impl Session {
                     None => {
                         if state.removed_at(self.node).is_some() {
                             let text = "this node was removed from the cluster";
-                            let _ = self.send(refusal(pb::refusal::Reason::Removed, text)).await;
+                            let _ = self.send(refusal(pb::rejection::Reason::Removed, text)).await;
                         }
                         return;
                     }
@@ -85,8 +85,8 @@ impl Session {
                 // An urgent change does not wait for the node to acknowledge the previous one.
                 let is_hurried = wake.take_hurry();
                 let may_follow = is_hurried || in_flight.is_none();
-                let is_news = session_state.edition < latest.number;
-                if missed || (is_news && may_follow) {
+                let is_change = session_state.table_version < latest.number;
+                if missed || (is_change && may_follow) {
                     // Nor does it queue behind other nodes' changes.
                     let (permit, is_hurried) = tokio::select! {
                         biased;
@@ -96,7 +96,7 @@ impl Session {
                     };
                     // The state may have changed while waiting, and `hurried` may have consumed the signal
                     // for it.
-                    let (latest, deltas) = tables.since(session_state.edition);
+                    let (latest, deltas) = tables.since(session_state.table_version);
                     let missed = self.missed.swap(false, Ordering::Relaxed) || missed;
                     let deltas = deltas.filter(|_| !missed);
                     let done = self
@@ -106,12 +106,12 @@ impl Session {
                     in_flight = sent.map(|generation| (generation, Instant::now() + DELTA_ACK_TIMEOUT));
                 }
             }
-            if session_state.edition > latest.number {
+            if session_state.table_version > latest.number {
                 // Changes of the node's own record during the wait have yet to be checked.
                 continue;
             }
             // Releases the state, which would otherwise stay in memory during the wait.
-            let is_behind = session_state.edition < latest.number;
+            let is_behind = session_state.table_version < latest.number;
             drop(latest);
             let may_continue = async {
                 match in_flight.filter(|_| is_behind) {
@@ -184,15 +184,15 @@ impl Session {
     ) -> Result<Option<u64>, ()> {
         let (state, index) = (&latest.state, latest.state.index());
         let is_touched = !session_state.holds()
-            || deltas.as_ref().is_none_or(|all| all.iter().any(|edition| edition.touches(self.node)));
+            || deltas.as_ref().is_none_or(|all| all.iter().any(|table_version| table_version.touches(self.node)));
         let (message, ends) = if is_touched { session_state.hold(state, self.node) } else { (None, false) };
-        let table = match self.follows_news {
+        let table = match self.follows_updates {
             true => {
-                let news = session_state.news(latest, deltas).await;
-                let news = news.inspect_err(
+                let update = session_state.update(latest, deltas).await;
+                let update = update.inspect_err(
                     |error| tracing::error!(node = %self.node, %error, "cannot encode the node's table"),
                 );
-                news.map_err(drop)?.map(Down::News)
+                update.map_err(drop)?.map(Down::Update)
             }
             false => session_state.table(latest, self.node).map(Down::Table),
         };
@@ -203,7 +203,7 @@ impl Session {
 
         let sent = table.as_ref().map(|_| index);
         self.send_table(table, index, hurry).await?;
-        session_state.edition = latest.number;
+        session_state.table_version = latest.number;
         if ends {
             // A task is told to stop once no node routes new connections to it. A new leader does not know yet
             // which nodes are alive, so it only uses the short timeout.
@@ -247,7 +247,7 @@ impl Session {
         index: u64,
         (wake, is_hurried): (&Wake, bool),
     ) -> Result<(), ()> {
-        let is_news = table.is_some();
+        let is_change = table.is_some();
         let permit = match &table {
             Some(table) if !is_hurried && is_large(table) => {
                 let (permit, is_hurried) = tokio::select! {
@@ -269,7 +269,7 @@ impl Session {
         if let Some(table) = table {
             self.send(table).await?;
         }
-        self.leadership.session_progress.seen(self.node, self.epoch, index, is_news);
+        self.leadership.session_progress.seen(self.node, self.epoch, index, is_change);
         if let Some(permit) = permit {
             let mut taken = self.taken.subscribe();
             let _ = tokio::time::timeout(LARGE_ACK_TIMEOUT, taken.wait_for(|taken| *taken >= index)).await;
@@ -282,7 +282,7 @@ impl Session {
     pub(super) async fn send_payloads(&self, all: &[Arc<Payload>]) -> Result<(), ()> {
         for payload in all {
             for index in 0..payloads::count(payload) {
-                let chunk = payloads::piece(payload, index);
+                let chunk = payloads::chunk(payload, index);
                 let is_large = payloads::is_large(&chunk);
                 self.send(Down::Payload(chunk)).await?;
                 if is_large {
@@ -313,7 +313,7 @@ impl Session {
                 Some(Up::Heartbeat(_)) if !reaches_quorum(&self.manager) => {
                     let text = "this manager has lost quorum";
                     self.leadership.heartbeats.sent_away();
-                    let _ = self.send(refusal(pb::refusal::Reason::NotLeader, text)).await;
+                    let _ = self.send(refusal(pb::rejection::Reason::NotLeader, text)).await;
                     return text;
                 }
                 Some(Up::Heartbeat(heartbeat)) => {

@@ -38,18 +38,22 @@ async fn answer(zone: &Zone, request: Request<Incoming>) -> Response<Full<Bytes>
     let method = request.method().clone();
     let path = request.uri().path().strip_prefix(PATH).unwrap_or_default().to_owned();
     let query = request.uri().query().unwrap_or_default().to_owned();
-    let is_allowed = request.headers().get("authorization").is_some_and(|told| told == "Bearer let me in");
+    let is_allowed =
+        request.headers().get("authorization").is_some_and(|output| output == "Bearer let me in");
     let body = request.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-    let asked = |name: &str| query.split('&').find_map(|part| part.strip_prefix(name)).unwrap_or_default();
+    let requested =
+        |name: &str| query.split('&').find_map(|part| part.strip_prefix(name)).unwrap_or_default();
     let result = match (method, path.as_str()) {
         _ if !is_allowed => Err("Invalid access token"),
-        (Method::GET, "/zones") if asked("name=") == "a.test" => {
+        (Method::GET, "/zones") if requested("name=") == "a.test" => {
             Ok(json!([{ "id": "z1", "name": "a.test", "name_servers": ["127.0.0.1"] }]))
         }
         (Method::GET, "/zones") => Ok(json!([])),
         (Method::GET, "/zones/z1/dns_records") => {
-            let texts =
-                zone.texts().into_iter().filter(|text| zone.name(text).as_deref() == Some(asked("name=")));
+            let texts = zone
+                .texts()
+                .into_iter()
+                .filter(|text| zone.name(text).as_deref() == Some(requested("name=")));
             let record =
                 |text: String| json!({ "id": text, "type": "TXT", "content": format!("\"{text}\"") });
             Ok(texts.map(record).collect())
@@ -66,12 +70,12 @@ async fn answer(zone: &Zone, request: Request<Incoming>) -> Response<Full<Bytes>
         }
         _ => Err("Could not route to the path"),
     };
-    let (status, told) = match result {
+    let (status, output) = match result {
         Ok(result) => (200, json!({ "success": true, "errors": [], "result": result })),
         Err(why) => {
             let errors = json!([{ "code": 1000, "message": why }]);
             (400, json!({ "success": false, "errors": errors, "result": null }))
         }
     };
-    Response::builder().status(status).body(Full::new(told.to_string().into())).expect("a valid answer")
+    Response::builder().status(status).body(Full::new(output.to_string().into())).expect("a valid answer")
 }

@@ -4,7 +4,7 @@
 mod cloudflare;
 mod zone;
 
-use crate::room::Room;
+use crate::sandbox::Sandbox;
 use rswarm_bench::authority::{self, PORT};
 use std::net::Ipv4Addr;
 use std::ops::Deref;
@@ -15,21 +15,21 @@ use tokio::sync::oneshot;
 pub use zone::Zone;
 
 /// A running authority. It ends when this is dropped.
-pub struct Authority {
-    authority: Arc<authority::Authority>,
+pub struct AcmeServer {
+    acme_server: Arc<authority::AcmeServer>,
     running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
 }
 
-impl Authority {
+impl AcmeServer {
     /// Starts an authority in the room's network.
-    pub fn start(room: &Room) -> Self {
-        let zone = Zone::of(room);
+    pub fn start(sandbox: &Sandbox) -> Self {
+        let zone = Zone::of(sandbox);
         let records = zone.clone();
-        let has_record = move |host: &str, answer: &str| records.proves(host, answer);
-        let authority = authority::Authority::new(Ipv4Addr::LOCALHOST, has_record).expect("an authority");
-        let authority = Arc::new(authority);
+        let has_record = move |host: &str, response: &str| records.proves(host, response);
+        let acme_server = authority::AcmeServer::new(Ipv4Addr::LOCALHOST, has_record).expect("an authority");
+        let acme_server = Arc::new(acme_server);
         let (stop, stopped) = oneshot::channel();
-        let (netns, serving) = (room.netns.clone(), authority.clone());
+        let (netns, serving) = (sandbox.netns.clone(), acme_server.clone());
         let run = move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.expect("a runtime").block_on(async {
@@ -44,7 +44,7 @@ impl Authority {
             });
         };
         let thread = std::thread::spawn(move || netns.run(run).expect("the namespace is there"));
-        Self { authority, running: Some((stop, thread)) }
+        Self { acme_server, running: Some((stop, thread)) }
     }
 
     /// The URL of its directory.
@@ -58,15 +58,15 @@ impl Authority {
     }
 }
 
-impl Deref for Authority {
-    type Target = authority::Authority;
+impl Deref for AcmeServer {
+    type Target = authority::AcmeServer;
 
-    fn deref(&self) -> &authority::Authority {
-        &self.authority
+    fn deref(&self) -> &authority::AcmeServer {
+        &self.acme_server
     }
 }
 
-impl Drop for Authority {
+impl Drop for AcmeServer {
     fn drop(&mut self) {
         if let Some((stop, thread)) = self.running.take() {
             let _ = stop.send(());

@@ -1,6 +1,6 @@
 //! The records in DNS of a test: a directory with a file for each text, which contains the text's name.
 
-use super::Room;
+use super::Sandbox;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::digest::{SHA256, digest};
@@ -13,8 +13,8 @@ pub struct Zone(PathBuf);
 
 impl Zone {
     /// That of a room; it is made if it is not there.
-    pub fn of(room: &Room) -> Self {
-        let directory = room.path("zone");
+    pub fn of(sandbox: &Sandbox) -> Self {
+        let directory = sandbox.path("zone");
         fs::create_dir_all(&directory).expect("a directory");
         Self(directory)
     }
@@ -44,8 +44,8 @@ impl Zone {
     }
 
     /// Whether the records of a host have the answer in them.
-    pub fn proves(&self, host: &str, answer: &str) -> bool {
-        let text = URL_SAFE_NO_PAD.encode(digest(&SHA256, answer.as_bytes()));
+    pub fn proves(&self, host: &str, response: &str) -> bool {
+        let text = URL_SAFE_NO_PAD.encode(digest(&SHA256, response.as_bytes()));
         let domain = host.strip_prefix("*.").unwrap_or(host);
         self.name(&text).is_some_and(|name| name == format!("_acme-challenge.{domain}"))
     }
@@ -57,16 +57,16 @@ pub async fn serve(zone: Zone) {
     let mut question = [0; 512];
     while let Ok((length, client)) = socket.recv_from(&mut question).await {
         let texts = zone.texts();
-        let mut answer = question[..length].to_vec();
+        let mut response = question[..length].to_vec();
         // An answer of the zone's own server, with so many records.
-        answer[2] = 0x84;
-        answer[7] = u8::try_from(texts.len()).expect("few records");
+        response[2] = 0x84;
+        response[7] = u8::try_from(texts.len()).expect("few records");
         for text in texts {
             let length = u8::try_from(text.len()).expect("a short text");
             // The name of the question, TXT, the Internet, a minute, and the length of the rest.
-            answer.extend([0xc0, 12, 0, 16, 0, 1, 0, 0, 0, 60, 0, length + 1, length]);
-            answer.extend(text.into_bytes());
+            response.extend([0xc0, 12, 0, 16, 0, 1, 0, 0, 0, 60, 0, length + 1, length]);
+            response.extend(text.into_bytes());
         }
-        let _ = socket.send_to(&answer, client).await;
+        let _ = socket.send_to(&response, client).await;
     }
 }

@@ -156,8 +156,8 @@ mod tests {
     fn an_answer_that_does_not_say_so_succeeds_by_its_status() {
         let read = |status, body: &str| result(status, body.as_bytes()).map_err(|error| error.to_string());
         assert_eq!(read(StatusCode::OK, r#"{"result":{"id":"r1"}}"#), Ok(json!({ "id": "r1" })));
-        let refused = r#"{"success":false,"errors":[{"code":9109,"message":"no such zone"}],"result":null}"#;
-        assert_eq!(read(StatusCode::FORBIDDEN, refused), Err("Cloudflare API error: no such zone".into()));
+        let rejected = r#"{"success":false,"errors":[{"code":9109,"message":"no such zone"}],"result":null}"#;
+        assert_eq!(read(StatusCode::FORBIDDEN, rejected), Err("Cloudflare API error: no such zone".into()));
         assert!(read(StatusCode::BAD_GATEWAY, "<html>").is_err_and(|why| why.contains("502")));
     }
 

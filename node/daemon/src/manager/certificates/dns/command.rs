@@ -10,7 +10,7 @@ use rswarm_control::ids::{NodeId, ServiceId, TaskId};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::agent_client::AgentClient;
 use rswarm_proto::v1::enter_input::What as Input;
-use rswarm_proto::v1::enter_open::Door;
+use rswarm_proto::v1::enter_open::StreamKind;
 use rswarm_proto::v1::enter_output::What as Output;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -49,8 +49,8 @@ pub(super) async fn run(
     let (task, node, addr) =
         place.with_context(|| format!("service {name} has no running, reachable task"))?;
     let channel = dialer.live(&node.to_string(), &addr, Purpose::Bulk).await?;
-    let exec = pb::ExecDoor { args, ..Default::default() };
-    let open = pb::EnterOpen { task: task.to_string(), door: Some(Door::Exec(exec)) };
+    let exec = pb::ExecStream { args, ..Default::default() };
+    let open = pb::EnterOpen { task: task.to_string(), stream_kind: Some(StreamKind::Exec(exec)) };
     let first = pb::EnterInput { what: Some(Input::Open(open)) };
     // The stream stays open: closing it would look like a client disconnect.
     let input = stream::iter([first]).chain(stream::pending());
@@ -69,7 +69,7 @@ pub(super) async fn run(
                 bail!("the command of service {name} exited with code {code}: {}", last_line(&captured))
             }
             Some(Output::Failed(failed)) => {
-                bail!("the command of service {name} failed to start: {}", failed.words)
+                bail!("the command of service {name} failed to start: {}", failed.message)
             }
             _ => {}
         }

@@ -20,13 +20,13 @@ use rswarm_netoverlay::device::{link::Links, netns::Netns};
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A directory and a network with only a loopback device, which are removed together.
-pub struct Room {
+pub struct Sandbox {
     pub directory: tempfile::TempDir,
     pub netns: Netns,
     pub cgroup: String,
 }
 
-impl Room {
+impl Sandbox {
     /// Makes a room; `None` without root, with a message.
     pub fn open() -> Option<Self> {
         static ROOMS: AtomicU32 = AtomicU32::new(0);
@@ -37,11 +37,11 @@ impl Room {
         let directory = tempfile::Builder::new().prefix("refusals").tempdir().expect("a directory");
         let netns = Netns::create(&directory.path().join("netns")).expect("a network namespace");
         let cgroup = format!("refusals-{}-{}", std::process::id(), ROOMS.fetch_add(1, Ordering::Relaxed));
-        let room = Self { directory, netns, cgroup };
-        room.inside(async |netns| {
+        let sandbox = Self { directory, netns, cgroup };
+        sandbox.inside(async |netns| {
             Links::open(netns).expect("the links").set_up("lo").await.expect("loopback comes up");
         });
-        Some(room)
+        Some(sandbox)
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -60,7 +60,7 @@ impl Room {
     /// Starts a daemon and waits until it answers.
     pub fn daemon(&self, name: &str) -> Node<'_> {
         let mut node =
-            Node { room: self, name: name.to_owned(), state: self.path(name).join("state"), child: None };
+            Node { sandbox: self, name: name.to_owned(), state: self.path(name).join("state"), child: None };
         node.start();
         node
     }
@@ -75,7 +75,7 @@ impl Room {
     /// A node without a running daemon.
     pub fn machine(&self, name: &str) -> Node<'_> {
         fs::create_dir_all(self.path(name)).expect("a directory");
-        Node { room: self, name: name.to_owned(), state: self.path(name).join("state"), child: None }
+        Node { sandbox: self, name: name.to_owned(), state: self.path(name).join("state"), child: None }
     }
 
     /// The answer to a request such as `GET /` at a port of the room's loopback device; empty without an answer.
@@ -100,8 +100,8 @@ impl Room {
         let mut found = Vec::new();
         for entry in fs::read_dir("/proc").expect("processes").flatten() {
             let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
-            let words = fs::read(entry.path().join("cmdline")).unwrap_or_default();
-            if String::from_utf8_lossy(&words).contains(ours) {
+            let message = fs::read(entry.path().join("cmdline")).unwrap_or_default();
+            if String::from_utf8_lossy(&message).contains(ours) {
                 found.push(pid);
             }
         }
@@ -135,7 +135,7 @@ impl Room {
     }
 }
 
-impl Drop for Room {
+impl Drop for Sandbox {
     fn drop(&mut self) {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -161,7 +161,7 @@ impl Drop for Room {
 
 /// A machine of the room, with or without a running daemon.
 pub struct Node<'room> {
-    pub room: &'room Room,
+    pub sandbox: &'room Sandbox,
     pub name: String,
     pub state: PathBuf,
     pub child: Option<Child>,
@@ -169,11 +169,11 @@ pub struct Node<'room> {
 
 impl Node<'_> {
     pub fn socket(&self) -> PathBuf {
-        self.room.path(&self.name).join("sock")
+        self.sandbox.path(&self.name).join("sock")
     }
 
     pub fn config(&self) -> PathBuf {
-        self.room.path(&self.name).join("rswarm.toml")
+        self.sandbox.path(&self.name).join("rswarm.toml")
     }
 
     pub fn identity(&self) -> PathBuf {
@@ -181,7 +181,7 @@ impl Node<'_> {
     }
 
     pub fn log(&self) -> String {
-        fs::read_to_string(self.room.path(&self.name).join("log")).unwrap_or_default()
+        fs::read_to_string(self.sandbox.path(&self.name).join("log")).unwrap_or_default()
     }
 
     pub fn daemon_command(&self) -> Command {
@@ -192,7 +192,7 @@ impl Node<'_> {
             .arg("--config")
             .arg(self.config())
             .arg("--cgroup-parent")
-            .arg(format!("{}/{}", self.room.cgroup, self.name));
+            .arg(format!("{}/{}", self.sandbox.cgroup, self.name));
         command.stdin(Stdio::null()).env_remove("RUST_LOG").env("RSWARM_EGRESS_TARGET", "none");
         command
     }
@@ -203,12 +203,13 @@ impl Node<'_> {
 
     /// Starts the daemon with further arguments or variables.
     pub fn start_with(&mut self, adjust: impl FnOnce(&mut Command) -> &mut Command) {
-        let directory = self.room.path(&self.name);
+        let directory = self.sandbox.path(&self.name);
         fs::create_dir_all(&directory).expect("a directory");
         let log = File::options().create(true).append(true).open(directory.join("log")).expect("a log");
         let mut command = self.daemon_command();
         adjust(&mut command).stdout(log.try_clone().expect("a file")).stderr(log);
-        let child = self.room.netns.run(|| command.spawn()).expect("the namespace").expect("the binary runs");
+        let child =
+            self.sandbox.netns.run(|| command.spawn()).expect("the namespace").expect("the binary runs");
         self.child = Some(child);
         self.until("its daemon answers", |node| {
             node.rswarm(&["version"]).code == 0 && node.socket_is_there()
@@ -244,9 +245,9 @@ impl Node<'_> {
             command.env_remove(name);
         }
         let output =
-            self.room.netns.run(|| command.output()).expect("the namespace").expect("the binary runs");
+            self.sandbox.netns.run(|| command.output()).expect("the namespace").expect("the binary runs");
         Ran {
-            words: words.iter().map(|&word| word.to_owned()).collect(),
+            message: words.iter().map(|&word| word.to_owned()).collect(),
             code: output.status.code().unwrap_or(-1),
             out: String::from_utf8_lossy(&output.stdout).into_owned(),
             err: String::from_utf8_lossy(&output.stderr).into_owned(),
@@ -256,7 +257,7 @@ impl Node<'_> {
     /// The answer to a call of the node's daemon.
     pub fn ask<T: Send>(&self, act: impl AsyncFnOnce(rswarm_client::Client) -> T + Send) -> T {
         let socket = self.socket();
-        self.room
+        self.sandbox
             .inside(async |_| act(rswarm_client::connect(&socket, None).await.expect("it answers")).await)
     }
 
@@ -266,7 +267,7 @@ impl Node<'_> {
         command.args(["ui", "--no-open", "--socket"]).arg(self.socket());
         command.stdin(Stdio::null()).stdout(Stdio::piped());
         let process =
-            self.room.netns.run(|| command.spawn()).expect("the namespace").expect("the binary runs");
+            self.sandbox.netns.run(|| command.spawn()).expect("the namespace").expect("the binary runs");
         let mut ui = Ui { process, address: String::new() };
         let output = ui.process.stdout.as_mut().expect("it has an output");
         BufReader::new(output).read_line(&mut ui.address).expect("an address");
@@ -341,9 +342,9 @@ impl Drop for Ui {
 }
 
 /// A cluster in a room: first the managers, then the workers.
-pub fn cluster(room: &Room, managers: usize, workers: usize) -> Vec<Node<'_>> {
+pub fn cluster(sandbox: &Sandbox, managers: usize, workers: usize) -> Vec<Node<'_>> {
     let nodes: Vec<Node<'_>> =
-        (1..=managers + workers).map(|number| room.daemon(&format!("n{number}"))).collect();
+        (1..=managers + workers).map(|number| sandbox.daemon(&format!("n{number}"))).collect();
     nodes[0].init("127.0.0.1").done();
     for (at, node) in nodes.iter().enumerate().skip(1) {
         let role = if at < managers { "manager" } else { "worker" };
@@ -359,7 +360,7 @@ pub fn cluster(room: &Room, managers: usize, workers: usize) -> Vec<Node<'_>> {
 
 /// The output and the exit code of a command.
 pub struct Ran {
-    pub words: Vec<String>,
+    pub message: Vec<String>,
     pub code: i32,
     pub out: String,
     pub err: String,
@@ -376,9 +377,9 @@ impl Ran {
     /// Asserts that the command failed with this exit code, and with a message that contains all of these
     /// texts.
     #[track_caller]
-    pub fn refused(&self, code: i32, said: &[&str]) {
+    pub fn rejected(&self, code: i32, output: &[&str]) {
         assert_eq!(self.code, code, "{self}");
-        for part in said {
+        for part in output {
             assert!(self.err.contains(part), "`{part}` is not said by {self}");
         }
         let errors = self.err.lines().filter(|line| line.to_lowercase().starts_with("error")).count();
@@ -388,6 +389,13 @@ impl Ran {
 
 impl std::fmt::Display for Ran {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "rswarm {}: exit {}\n{}--- stderr\n{}", self.words.join(" "), self.code, self.out, self.err)
+        write!(
+            f,
+            "rswarm {}: exit {}\n{}--- stderr\n{}",
+            self.message.join(" "),
+            self.code,
+            self.out,
+            self.err
+        )
     }
 }
