@@ -17,7 +17,7 @@ const CRATES: [&str; 15] = [
     "system",
     "docker-api",
     "routes",
-    "node/daemon",
+    "daemon",
     "bench",
     "chaos-tests",
 ];

@@ -27,7 +27,7 @@ const MESSAGE_MAX: usize = 300;
 pub struct Panic {
     /// The component, or the thread if the panic was outside any component.
     pub part: String,
-    /// The source location, such as `node/daemon/src/agent/session.rs:210`.
+    /// The source location, such as `daemon/src/agent/session.rs:210`.
     pub place: String,
     /// The last panic's message.
     pub message: String,

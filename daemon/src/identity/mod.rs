@@ -182,7 +182,7 @@ mod tests {
         }
     }
 
-    /// `node/daemon/tests/data/identity` holds an identity as each version wrote it.
+    /// `daemon/tests/data/identity` holds an identity as each version wrote it.
     /// `ADD_FORMS=1 cargo test -p rswarm --lib identity` adds a file for the current version if it is missing;
     /// existing files are never rewritten.
     #[test]

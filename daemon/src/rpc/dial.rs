@@ -243,7 +243,7 @@ fn connector(
 }
 
 #[cfg(test)]
-#[path = "../../../../client/tests/unread/mod.rs"]
+#[path = "../../../client/tests/unread/mod.rs"]
 mod unread;
 
 #[cfg(test)]
