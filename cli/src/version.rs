@@ -3,6 +3,7 @@
 use crate::Context;
 use crate::output::{Struct, Value, inspect};
 use anyhow::Result;
+use rswarm_proto::build_commit;
 
 /// Show the client and daemon versions
 #[derive(Debug, clap::Args)]
@@ -15,21 +16,41 @@ pub struct Version {
 impl Version {
     /// An unresponsive daemon is not an error.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let daemon = match cx.client().await {
-            Ok(mut client) => client.brief_status().await.ok().map(|status| status.version),
-            Err(_) => None,
-        };
-        cx.print(&render(daemon.as_deref(), self.format.as_deref())?)
+        let status = async { cx.client().await.ok()?.brief_status().await.ok() }.await;
+        let daemon = status.as_ref().map(|status| Build { version: &status.version, commit: &status.commit });
+        let client = Build { version: env!("CARGO_PKG_VERSION"), commit: build_commit::get() };
+        cx.print(&render(client, daemon, self.format.as_deref())?)
     }
 }
 
-fn render(daemon: Option<&str>, format: Option<&str>) -> Result<String> {
-    let ours = env!("CARGO_PKG_VERSION");
+#[derive(Clone, Copy)]
+struct Build<'a> {
+    version: &'a str,
+    /// Empty for a daemon that does not report it.
+    commit: &'a str,
+}
+
+impl Build<'_> {
+    fn text(self) -> String {
+        if self.commit.is_empty() {
+            self.version.into()
+        } else {
+            format!("{} ({})", self.version, self.commit)
+        }
+    }
+
+    fn value(self) -> Value {
+        Struct::new("version").with("Version", self.version).with("GitCommit", self.commit).into()
+    }
+}
+
+fn render(client: Build<'_>, daemon: Option<Build<'_>>, format: Option<&str>) -> Result<String> {
     let Some(format) = format else {
-        return Ok(format!("Client:  {ours}\nDaemon:  {}\n", daemon.unwrap_or("not responding")));
+        let daemon = daemon.map_or_else(|| "not responding".into(), Build::text);
+        return Ok(format!("Client:  {}\nDaemon:  {daemon}\n", client.text()));
     };
-    let of = |version: &str| Value::from(Struct::new("version").with("Version", version));
-    let both = Struct::new("versions").with("Client", of(ours)).with("Server", daemon.map_or(Value::Nil, of));
+    let daemon = daemon.map_or(Value::Nil, Build::value);
+    let both = Struct::new("versions").with("Client", client.value()).with("Server", daemon);
     inspect::print(&[both.into()], Some(format))
 }
 
@@ -38,9 +59,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silent_daemon_is_no_error() {
-        assert!(render(None, None).expect("no format").ends_with("Daemon:  not responding\n"));
-        let json = render(Some("9.9.9"), Some("json")).expect("json");
-        assert!(json.ends_with(",\"Server\":{\"Version\":\"9.9.9\"}}\n"), "{json}");
+    fn each_side_shows_its_version_and_the_commit_if_it_has_one() {
+        let client = Build { version: "0.2.0", commit: "0a1b2c3" };
+        let old = Build { version: "0.1.0", commit: "" };
+        let template = "{{.Client.Version}} {{.Client.GitCommit}} {{.Server.Version}}";
+        for (daemon, format, expected) in [
+            (None, None, "Client:  0.2.0 (0a1b2c3)\nDaemon:  not responding\n"),
+            (Some(old), None, "Client:  0.2.0 (0a1b2c3)\nDaemon:  0.1.0\n"),
+            (Some(client), None, "Client:  0.2.0 (0a1b2c3)\nDaemon:  0.2.0 (0a1b2c3)\n"),
+            (Some(old), Some(template), "0.2.0 0a1b2c3 0.1.0\n"),
+        ] {
+            assert_eq!(render(client, daemon, format).expect("a valid format"), expected);
+        }
+        let json = render(client, Some(old), Some("json")).expect("json");
+        assert!(json.ends_with(",\"Server\":{\"Version\":\"0.1.0\",\"GitCommit\":\"\"}}\n"), "{json}");
     }
 }

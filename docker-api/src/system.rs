@@ -47,6 +47,7 @@ pub(crate) async fn version(api: &Api) -> Result<Reply, Failure> {
         "MinAPIVersion": crate::VERSION_MIN,
         "Os": "linux",
         "Arch": architecture(),
+        "GitCommit": status.commit,
         "GoVersion": "",
         "KernelVersion": machine::kernel(),
         // The Docker CLI shows these details instead of the values above.
@@ -59,6 +60,7 @@ pub(crate) async fn version(api: &Api) -> Result<Reply, Failure> {
                 "Os": "linux",
                 "Arch": architecture(),
                 "KernelVersion": machine::kernel(),
+                "GitCommit": status.commit,
                 "Experimental": "false",
             },
         }],

@@ -2,6 +2,7 @@
 //! the model of `rswarm-control`. Values are validated here, once.
 
 pub mod backup;
+pub mod build_commit;
 pub mod convert;
 pub mod errors;
 pub mod headers;

@@ -36,6 +36,7 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
     let mut response = pb::StatusResponse {
         hostname: crate::machine::hostname(),
         version: env!("CARGO_PKG_VERSION").into(),
+        commit: rswarm_proto::build_commit::get().into(),
         started_at_ms: millis(daemon.started_at),
         state_dir: daemon.host_services.config.state_dir.display().to_string(),
         level_max: crate::machine::level(),

@@ -58,6 +58,8 @@ fn the_state_directory_of_b9d63a4a_opens_intact() {
     node.start();
     assert_intact(&node);
     assert!(node.rswarm(&["volume", "ls", "-q"]).done().contains("kept"));
+    let upgraded = node.rswarm(&["version", "--format", "{{.Server.Version}} {{.Server.GitCommit}}"]).done();
+    assert_eq!(upgraded.trim(), concat!(env!("CARGO_PKG_VERSION"), " ", env!("RSWARM_BUILD_COMMIT")));
 }
 
 #[test]

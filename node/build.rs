@@ -1,0 +1,25 @@
+//! Passes the commit to the binary. Only this small crate knows it, so a new commit rebuilds nothing else.
+
+#[path = "build/commit.rs"]
+mod commit;
+
+use std::env;
+use std::path::Path;
+
+fn main() {
+    println!("cargo::rerun-if-env-changed=RSWARM_COMMIT");
+    let commit = match env::var("RSWARM_COMMIT") {
+        Ok(commit) if !commit.is_empty() => commit,
+        // A commit would relink the binary and all its tests, and a stale one would mislead.
+        _ if env::var("PROFILE").is_ok_and(|profile| profile == "debug") => "dev".into(),
+        _ => {
+            let node = env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets it for build scripts");
+            let workspace = Path::new(&node).parent().expect("the crate is in the workspace");
+            for path in commit::inputs(workspace) {
+                println!("cargo::rerun-if-changed={}", path.display());
+            }
+            commit::find(workspace).unwrap_or_else(|| "unknown".into())
+        }
+    };
+    println!("cargo::rustc-env=RSWARM_BUILD_COMMIT={commit}");
+}
