@@ -1,151 +1,122 @@
-//! Builds the Debian package and the tarball from a compiled binary.
-//!
-//! Both contain the binary, its systemd unit and the shell completions, and are reproducible for the same binary.
+//! Builds the files of a release from a compiled binary: the Debian package, the tarball, the SBOM, the install script
+//! and their checksums. They are reproducible for the same binary and toolchain.
 
-use anyhow::{Context, Result, ensure};
-use flate2::Compression;
-use flate2::write::GzEncoder;
-use std::fs::{self, File};
-use std::io::{self, Write};
+mod archive;
+mod binary;
+mod crates;
+mod notices;
+mod sbom;
+mod target;
+mod toolchain;
+
+pub use target::Target;
+pub use toolchain::{Toolchain, target_directory};
+
+use anyhow::{Context, Result};
+use archive::Entry;
+use binary::Binary;
+use sha2::{Digest, Sha256};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const LICENSE: &str = include_str!("../../LICENSE");
 const UNIT: &str = include_str!("../../node/systemd/rswarm.service");
 /// The binary's path in the unit, which is also where the tarball installs it.
-const LOCAL: &str = "/usr/local/bin/rswarm";
-const VERSION: &str = env!("CARGO_PKG_VERSION");
+const UNIT_BINARY: &str = "/usr/local/bin/rswarm";
 
-/// The files of both packages.
+/// The files of a release for one architecture.
 #[derive(Debug)]
-pub struct Packages {
+pub struct Release {
     /// For `dpkg` and `apt`.
     pub deb: PathBuf,
     /// For any other distribution, to be unpacked at `/`.
     pub tarball: PathBuf,
+    /// The CycloneDX software bill of materials.
+    pub sbom: PathBuf,
+    /// The script that verifies and installs the tarball.
+    pub installer: PathBuf,
+    /// `SHA256SUMS`, which also covers this version's other architectures in the same directory.
+    pub checksums: PathBuf,
 }
 
-/// A file to install.
-struct Installed {
-    path: String,
-    mode: u32,
-    bytes: Vec<u8>,
-}
-
-/// Builds both packages of `program` in `folder`.
+/// Packages `binary` in `directory`. The license notices and the SBOM describe this checkout and `toolchain`, so the
+/// binary must have been built from them.
 ///
 /// # Errors
-/// If the binary cannot be run to generate its completions, or a file cannot be written.
-pub fn make(program: &Path, folder: &Path) -> Result<Packages> {
-    fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
-    let packages = Packages {
-        deb: folder.join(format!("rswarm_{VERSION}_{}.deb", architecture())),
-        tarball: folder.join(format!("rswarm-{VERSION}-{}.tar.gz", std::env::consts::ARCH)),
-    };
-    let local = contents(program, "usr/local")?;
-    write(&packages.tarball, |file| archive(&local, file).map(drop))?;
-    let files = contents(program, "usr")?;
-    write(&packages.deb, |file| debian(&files, file))?;
-    Ok(packages)
-}
-
-fn write(path: &Path, fill: impl FnOnce(&mut File) -> io::Result<()>) -> Result<()> {
-    let done = File::create(path).and_then(|mut file| fill(&mut file));
-    done.with_context(|| format!("cannot write {}", path.display()))
-}
-
-/// Debian's name for this architecture.
-fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
-}
-
-fn contents(program: &Path, prefix: &str) -> Result<Vec<Installed>> {
-    let file = |path: &str, mode, bytes| Installed { path: format!("{prefix}/{path}"), mode, bytes };
-    let unit = UNIT.replace(LOCAL, &format!("/{prefix}/bin/rswarm"));
-    let bytes = fs::read(program).with_context(|| format!("cannot read {}", program.display()))?;
-    Ok(vec![
-        file("bin/rswarm", 0o755, bytes),
-        file("lib/systemd/system/rswarm.service", 0o644, unit.into_bytes()),
-        file("share/bash-completion/completions/rswarm", 0o644, completion(program, "bash")?),
-        file("share/fish/vendor_completions.d/rswarm.fish", 0o644, completion(program, "fish")?),
-        file("share/zsh/site-functions/_rswarm", 0o644, completion(program, "zsh")?),
-        file("share/doc/rswarm/copyright", 0o644, include_bytes!("../../LICENSE").to_vec()),
-    ])
-}
-
-fn completion(program: &Path, shell: &str) -> Result<Vec<u8>> {
-    let output = Command::new(program).args(["completion", shell]).output();
-    let output = output.with_context(|| format!("cannot run {}", program.display()))?;
-    ensure!(output.status.success(), "{} completion {shell} fails", program.display());
-    Ok(output.stdout)
-}
-
-/// Writes a compressed tar archive of these files and their directories, owned by root, without timestamps.
-fn archive<W: Write>(files: &[Installed], to: W) -> io::Result<W> {
-    let mut tar = tar::Builder::new(GzEncoder::new(to, Compression::default()));
-    let mut folders: Vec<PathBuf> =
-        files.iter().flat_map(|file| Path::new(&file.path).ancestors().skip(1)).map(Into::into).collect();
-    folders.sort();
-    folders.dedup();
-    let header = |kind, mode, size: usize| {
-        let mut header = tar::Header::new_gnu();
-        header.set_entry_type(kind);
-        header.set_mode(mode);
-        header.set_size(size as u64);
-        header.set_uid(0);
-        header.set_gid(0);
-        header.set_mtime(0);
-        header
-    };
-    // The first directory is the root itself, which already exists.
-    for folder in folders.iter().filter(|folder| folder.as_os_str() != "") {
-        tar.append_data(
-            &mut header(tar::EntryType::Directory, 0o755, 0),
-            Path::new(".").join(folder),
-            io::empty(),
-        )?;
-    }
-    for file in files {
-        let mut header = header(tar::EntryType::Regular, file.mode, file.bytes.len());
-        tar.append_data(&mut header, Path::new(".").join(&file.path), &file.bytes[..])?;
-    }
-    tar.into_inner()?.finish()
-}
-
-fn debian(files: &[Installed], to: &mut File) -> io::Result<()> {
-    let kilobytes = files.iter().map(|file| file.bytes.len().div_ceil(1024)).sum::<usize>();
-    let control = format!(
-        "Package: rswarm\n\
-         Version: {VERSION}\n\
-         Architecture: {}\n\
-         Maintainer: the makers of rswarm <rswarm@localhost>\n\
-         Installed-Size: {kilobytes}\n\
-         Section: admin\n\
-         Priority: optional\n\
-         Description: container orchestrator in one binary\n \
-         Turns a few Linux machines into one that runs containers.\n",
-        architecture(),
-    );
-    let script = |name: &str, text: &str| Installed { path: name.into(), mode: 0o755, bytes: text.into() };
-    let control = [
-        Installed { path: "control".into(), mode: 0o644, bytes: control.into_bytes() },
-        script("postinst", include_str!("postinst")),
-        script("prerm", include_str!("prerm")),
-        script("postrm", include_str!("postrm")),
+/// If the binary is not a static rswarm of this version for the toolchain's target, a license text is missing, or a
+/// file cannot be written.
+pub fn make(binary: &Path, toolchain: &Toolchain, directory: &Path) -> Result<Release> {
+    let target = toolchain.target;
+    let binary = Binary::open(binary, target)?;
+    let crates = crates::linked(target)?;
+    let sbom = sbom::render(&binary.commit()?, &sha256(&binary.bytes), &crates, toolchain)?;
+    let mut files = vec![
+        Entry::file("share/bash-completion/completions/rswarm", binary.completion("bash")?),
+        Entry::file("share/fish/vendor_completions.d/rswarm.fish", binary.completion("fish")?),
+        Entry::file("share/zsh/site-functions/_rswarm", binary.completion("zsh")?),
+        Entry::file("share/doc/rswarm/copyright", LICENSE),
+        Entry::file("share/doc/rswarm/THIRD-PARTY-NOTICES", notices::render(&crates, toolchain)?),
+        Entry::file("share/doc/rswarm/rust-standard-library.html", notices::standard_library(toolchain)?),
+        Entry::file("share/doc/rswarm/sbom.cdx.json", sbom.as_str()),
     ];
-    let mut package = ar::Builder::new(to);
-    let members = [
-        ("debian-binary", b"2.0\n".to_vec()),
-        ("control.tar.gz", archive(&control, Vec::new())?),
-        ("data.tar.gz", archive(files, Vec::new())?),
-    ];
-    for (name, bytes) in members {
-        let mut header = ar::Header::new(name.into(), bytes.len() as u64);
-        header.set_mode(0o100_644);
-        package.append(&header, &bytes[..])?;
+    for (name, page) in binary.man_pages()? {
+        let section = name.rsplit('.').next().unwrap_or_default();
+        files.push(Entry::file(&format!("share/man/man{section}/{name}.gz"), archive::gzip(&page)?));
     }
-    Ok(())
+    files.push(Entry::executable("bin/rswarm", binary.bytes));
+
+    fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
+    let release = Release::new(target, directory);
+    write(&release.tarball, &archive::tarball(&under("usr/local", &files))?)?;
+    write(&release.deb, &archive::deb(&under("usr", &files), target)?)?;
+    write(&release.sbom, sbom.as_bytes())?;
+    write(&release.installer, include_bytes!("../install.sh"))?;
+    write(&release.checksums, checksums(directory)?.as_bytes())?;
+    Ok(release)
+}
+
+impl Release {
+    fn new(target: Target, directory: &Path) -> Self {
+        Self {
+            deb: directory.join(format!("rswarm_{VERSION}_{}.deb", target.debian_name())),
+            tarball: directory.join(format!("rswarm-{VERSION}-{}.tar.gz", target.name())),
+            sbom: directory.join(format!("rswarm-{VERSION}-{}.cdx.json", target.name())),
+            installer: directory.join("install.sh"),
+            checksums: directory.join("SHA256SUMS"),
+        }
+    }
+}
+
+/// Moves the files under `prefix`, and adds a systemd unit for the binary there.
+fn under(prefix: &str, files: &[Entry]) -> Vec<Entry> {
+    let unit = UNIT.replace(UNIT_BINARY, &format!("/{prefix}/bin/rswarm"));
+    let unit = Entry::file("lib/systemd/system/rswarm.service", unit);
+    let files = files.iter().cloned().chain([unit]);
+    files.map(|file| Entry { path: format!("{prefix}/{}", file.path), ..file }).collect()
+}
+
+/// Lists this version's files in `directory`, in the format of `sha256sum`.
+fn checksums(directory: &Path) -> Result<String> {
+    let releases = Target::ALL.map(|target| Release::new(target, directory));
+    let files = releases.iter().flat_map(|all| [&all.deb, &all.tarball, &all.sbom, &all.installer]);
+    let mut files: Vec<_> = files.filter(|file| file.exists()).collect();
+    files.sort();
+    files.dedup();
+    let line = |file: &PathBuf| {
+        Ok(format!("{}  {}\n", sha256(&read(file)?), file.strip_prefix(directory)?.display()))
+    };
+    files.into_iter().map(line).collect()
+}
+
+fn sha256(bytes: &[u8]) -> String {
+    format!("{:x}", Sha256::digest(bytes))
+}
+
+fn read(path: &Path) -> Result<Vec<u8>> {
+    fs::read(path).with_context(|| format!("cannot read {}", path.display()))
+}
+
+fn write(path: &Path, bytes: &[u8]) -> Result<()> {
+    fs::write(path, bytes).with_context(|| format!("cannot write {}", path.display()))
 }

@@ -1,23 +1,36 @@
-//! `cargo run -p rswarm-packages`: builds the binary and writes its packages to `target/packages`.
+//! The command behind `.ci/release`.
 
-use anyhow::{Context, Result, ensure};
-use std::env;
-use std::path::Path;
-use std::process::Command;
+use anyhow::Result;
+use clap::Parser;
+use rswarm_packages::{Release, Target, Toolchain, target_directory};
+use std::path::PathBuf;
+
+/// Build rswarm for distribution, package it, and print the paths of the release's files
+#[derive(Parser)]
+#[command(bin_name = ".ci/release")]
+struct Args {
+    /// CPU architecture [default: this machine's]
+    #[arg(long)]
+    target: Option<Target>,
+    /// Package this binary instead of building one. It must come from this checkout and toolchain, which the
+    /// license notices and the SBOM describe
+    #[arg(long, value_name = "PATH")]
+    binary: Option<PathBuf>,
+    /// Directory for the files [default: target/packages]
+    #[arg(long, value_name = "DIR")]
+    output: Option<PathBuf>,
+}
 
 fn main() -> Result<()> {
-    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("the workspace has a folder")?;
-    let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let built = Command::new(cargo)
-        .current_dir(workspace)
-        .args(["build", "--release", "--locked", "--package", "rswarm", "--bin", "rswarm"])
-        .status()
-        .context("cannot run cargo")?;
-    ensure!(built.success(), "rswarm does not build");
-    // This tool was built for the same target, two levels below Cargo's target directory.
-    let own = env::current_exe().context("cannot find this program")?;
-    let target = own.ancestors().nth(2).context("the target has a folder")?;
-    let packages = rswarm_packages::make(&target.join("release/rswarm"), &target.join("packages"))?;
-    println!("{}\n{}", packages.deb.display(), packages.tarball.display());
+    let args = Args::parse();
+    let toolchain = Toolchain::detect(args.target.map_or_else(Target::host, Ok)?)?;
+    let target_directory = target_directory()?;
+    let binary = args.binary.map_or_else(|| toolchain.build(&target_directory), Ok)?;
+    let output = args.output.unwrap_or_else(|| target_directory.join("packages"));
+    let Release { deb, tarball, sbom, installer, checksums } =
+        rswarm_packages::make(&binary, &toolchain, &output)?;
+    for path in [deb, tarball, sbom, installer, checksums] {
+        println!("{}", path.display());
+    }
     Ok(())
 }
