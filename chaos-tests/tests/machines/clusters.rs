@@ -1052,7 +1052,7 @@ fn the_root_is_replaced_and_no_node_is_lost() {
             Ok(output["Awaited"][0]["Hostname"] == "n4")
         })?;
         let status = cluster.ok("n2", &["status"])?;
-        ensure!(status.contains("until n4") && status.contains("rswarm ca --finish"), "{status}");
+        ensure!(status.contains("waiting for n4") && status.contains("rswarm ca --finish"), "{status}");
         ensure!(cluster.ok("n1", &["ca"])? == second, "the old root counts until the end");
         cluster.ok("n3", &["ca", "--finish"])?;
         eventually("the old root is gone", 10, || {

@@ -37,7 +37,7 @@ fn a_job_runs_to_its_end_and_a_global_service_is_everywhere() {
         becomes(cluster, "agent", "global 2/2", 10)?;
         cluster.ok("n1", &["node", "update", "--availability", "active", "n3"])?;
         becomes(cluster, "agent", "global 3/3", 10)?;
-        cluster.rejects("n1", &["service", "scale", "agent=5"], "is global and cannot be scaled")?;
+        cluster.rejects("n1", &["service", "scale", "agent=5"], "cannot scale `agent`: a global service")?;
 
         // The command returns when all tasks have completed; with `--force`, they run again.
         let job = ["service", "create", "--name", "pack", "--mode", "replicated-job", "--replicas", "3"];

@@ -268,7 +268,7 @@ mod tests {
             ("src=db,dst=/data,volume-driver=rexray", "use local"),
             ("src=db,dst=/data,volume-opt=type=nfs", "needs both a type and a device"),
             ("type=bind,src=/srv,dst=/data,volume-label=a=b", "are for type=volume"),
-            ("src=db,\"dst=/data", "a quote is not closed"),
+            ("src=db,\"dst=/data", "unterminated quote"),
             ("source=/srv,target=/data", "a path needs type=bind"),
             ("type=npipe,source=v,target=v", "expected volume, bind or tmpfs"),
             ("type=bind,src=/srv,dst=/data,bind-recursive=disabled", "one of type, source, target"),
