@@ -72,7 +72,9 @@ fn of_images(images: &[images::Image], containers: &[Json]) -> DiskUsage {
         let count = containers.iter().filter(|container| container["ImageID"] == id).count();
         let mut rendered = image.listed();
         rendered["Containers"] = json!(count);
-        rendered["SharedSize"] = json!(0);
+        // Before API 1.52, the CLI subtracts the unshared size of each used image from the total.
+        let others = images::layers_bytes(images.iter().filter(|other| !std::ptr::eq(*other, image)));
+        rendered["SharedSize"] = json!(image.size_bytes().saturating_sub(used.total_bytes - others));
         if count > 0 {
             used.active += 1;
             needed.push(image);
@@ -118,9 +120,10 @@ mod tests {
     fn only_images_without_containers_can_be_removed() {
         let layer =
             |id: &str, size_bytes| pb::ImageLayer { diff_id: id.into(), size_bytes, ..Default::default() };
-        let image = |id: &str, layers| {
+        let image = |id: &str, layers: Vec<pb::ImageLayer>| {
+            let size_bytes = layers.iter().map(|layer| layer.size_bytes).sum();
             images::Image::from(pb::ImageDetails {
-                image: Some(pb::Image { id: id.into(), ..Default::default() }),
+                image: Some(pb::Image { id: id.into(), size_bytes, ..Default::default() }),
                 layers,
                 ..Default::default()
             })
@@ -131,6 +134,7 @@ mod tests {
         let used = of_images(&images, &containers);
         assert_eq!((used.total_bytes, used.reclaimable_bytes, used.active), (10, 3, 1));
         assert_eq!(used.summary(false)["TotalCount"], 2);
+        assert!(used.items.iter().all(|image| image["SharedSize"] == 5), "{:?}", used.items);
         assert_eq!(of_containers(containers.into()).active, 1);
     }
 }

@@ -117,14 +117,14 @@ fn change(node: &Node, version: u64, spec: &Json) -> Result<pb::UpdateNodeReques
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use rswarm_control::model::{Availability, Description, Meta};
     use rswarm_control::model::{NodeStatus, Role};
     use rswarm_control::{NodeId, Timestamp};
     use serde_json::json;
 
-    fn node() -> Node {
+    pub(crate) fn node() -> Node {
         let at = Timestamp(1_795_216_027_000);
         Node {
             id: NodeId(10),

@@ -4,7 +4,7 @@ use crate::{Api, Call, Failure, Filters, Reply, networks, pb};
 use http::StatusCode;
 use rswarm_client::{Client, lists, one};
 use rswarm_control::admission::{Rejection, TaskSelection};
-use rswarm_control::model::{Network, Node, Service, Slot, Task};
+use rswarm_control::model::{Desired, Network, Node, Observed, Service, Slot, Task};
 use rswarm_control::{NetworkId, NodeId, ServiceId, State, convergence};
 use rswarm_formats::docker::task::{desired_state, task};
 use rswarm_formats::docker::task_list::TaskList;
@@ -61,10 +61,8 @@ impl Found {
             lists::networks(&mut client),
         );
         let (owners, tasks, networks) = (owners?, tasks?, networks?);
-        let homes = match is_progress {
-            true => lists::nodes(&mut client).await?,
-            false => BTreeMap::new(),
-        };
+        let needs_nodes = is_progress || tasks.iter().any(|task| task.slot.node().is_some());
+        let homes = if needs_nodes { lists::nodes(&mut client).await? } else { BTreeMap::new() };
         Ok(Self {
             tasks: tasks.into_iter().map(Arc::new).collect(),
             owners: owners.into_iter().map(|(id, owner)| (id, Arc::new(owner))).collect(),
@@ -80,6 +78,7 @@ impl Found {
         tasks.into_iter().filter_map(move |task| {
             let owner = owners.get(&task.service).map(|owner| &**owner);
             let home = task.node.and_then(|node| homes.get(&node)).map(|home| &**home);
+            let task = shut_down_if_lost(task, home);
             passes(&filters, &task, owner, home).then(|| as_in_docker(list.task(&task, owner), &task, owner))
         })
     }
@@ -96,6 +95,11 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
     };
     let owner: Option<Service> = owner.map(one).transpose()?;
     let networks = lists::networks(&mut client).await?;
+    let home = match found.slot.node() {
+        Some(node) => lists::nodes(&mut client).await?.remove(&node),
+        None => None,
+    };
+    let found = shut_down_if_lost(Arc::new(found), home.as_ref());
     Ok(Reply::value(&as_in_docker(task(&found, owner.as_ref(), &networks), &found, owner.as_ref())))
 }
 
@@ -105,6 +109,16 @@ pub(crate) async fn find(client: &mut Client, name: &str) -> Result<Task, Failur
     let found = client.tasks(request).await?.tasks.into_iter().next();
     let missing = || Failure::new(StatusCode::NOT_FOUND, format!("task {name} not found"));
     Ok(one(found.ok_or_else(missing)?)?)
+}
+
+/// A global task on a lost node is kept for the node's return. Swarm shuts such a task down, and its clients, such as
+/// Traefik, send requests to every task whose desired state is `running`.
+fn shut_down_if_lost(mut task: Arc<Task>, home: Option<&Node>) -> Arc<Task> {
+    let is_lost = task.slot.node().is_some() && home.is_some_and(|node| node.status.is_lost());
+    if is_lost && task.is_wanted() && task.observed != Observed::Completed {
+        Arc::make_mut(&mut task).desired = Desired::Shutdown;
+    }
+    task
 }
 
 /// Docker numbers the slots of a replicated job from 0, and its CLI waits until each of them has completed.
@@ -139,8 +153,12 @@ fn passes(filters: &Filters, task: &Task, owner: Option<&Service>, home: Option<
 }
 
 /// Whether a task counts toward the progress of an update. A task of an earlier revision counts if it keeps running
-/// under the newest one: clients would otherwise wait forever for its replacement.
+/// under the newest one: clients would otherwise wait forever for its replacement. Likewise, they wait for every node
+/// that has a task of a global service, even if it is lost or drained.
 fn is_up_to_date(service: &Service, task: &Task, home: Option<&Node>) -> bool {
+    if task.slot.node().is_some() && !task.is_wanted() && task.observed != Observed::Completed {
+        return false;
+    }
     task.spec_version == service.spec_version
         || task.is_wanted() && convergence::is_current(service, task, home)
 }
@@ -149,7 +167,7 @@ fn is_up_to_date(service: &Service, task: &Task, home: Option<&Node>) -> bool {
 mod tests {
     use super::*;
     use rswarm_control::model::{
-        Claims, ContainerSpec, Desired, Endpoint, Meta, Observed, ServiceSpec, TaskSpec, TaskStatus,
+        Claims, ContainerSpec, Endpoint, Meta, NodeStatus, ServiceSpec, TaskSpec, TaskStatus,
     };
     use rswarm_control::{Snapshot, TaskId, Timestamp};
 
@@ -221,6 +239,27 @@ mod tests {
             let task = task(ContainerSpec::new("nginx"), desired);
             let json = as_in_docker(super::task(&task, Some(&job), &BTreeMap::new()), &task, Some(&job));
             assert_eq!(json.to_json().contains("JobIteration"), is_part);
+        }
+    }
+
+    #[test]
+    fn nobody_waits_for_or_routes_to_a_global_task_on_a_lost_node() {
+        let mut global = service();
+        global.spec.mode = rswarm_control::model::Mode::Global;
+        let (service, id) = (Arc::new(global), NodeId(7));
+        let running = task(ContainerSpec::new("nginx:1"), Desired::Running);
+        let running = Arc::new(Task { slot: Slot::Node(id), node: Some(id), spec_version: 3, ..running });
+        for (status, expected) in [(NodeStatus::Ready, 1), (NodeStatus::Down, 0)] {
+            for filter in [r#"{"_up-to-date":{"true":true}}"#, r#"{"desired-state":["running"]}"#] {
+                let found = Found {
+                    tasks: vec![running.clone()],
+                    owners: [(service.id, service.clone())].into(),
+                    homes: [(id, Arc::new(Node { id, status, ..crate::nodes::tests::node() }))].into(),
+                    networks: BTreeMap::new(),
+                };
+                let listed = found.render(Filters::read(filter, &FILTERS).expect("a filter")).count();
+                assert_eq!(listed, expected, "{status:?}, {filter}");
+            }
         }
     }
 
