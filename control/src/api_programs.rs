@@ -39,9 +39,19 @@ pub(crate) fn warning(state: &State, service: ServiceId) -> Option<String> {
     ))
 }
 
-/// A warning that a service mounts the daemon's directory or its gRPC socket.
+/// A warning that a service mounts the daemon's directory or one of its sockets.
 pub(crate) fn full_access_warning(state: &State, service: ServiceId) -> Option<String> {
     let spec = &state.service(service)?.spec;
+    let has_real_socket = |container: &ContainerSpec| {
+        container.mounts.iter().any(|mount| mount.is_rswarm_socket() && !container.replaces(mount))
+    };
+    if spec.task.containers.iter().any(has_real_socket) {
+        return Some(format!(
+            "the mount of /run/rswarm/docker.sock gives service {} full access to the cluster, and stops working \
+             when the daemon restarts; add the label {API_LABEL}=admin for a socket that survives restarts",
+            spec.name
+        ));
+    }
     let mut mounts = spec.task.containers.iter().flat_map(|container| &container.mounts);
     // Monitoring agents mount `/` and `/run` for other reasons.
     let is_deliberate = |mount: &Mount| mount.host_path().is_some_and(|path| path.len() > 1);
@@ -90,6 +100,15 @@ mod tests {
             assert_eq!(full_access_warning(&testbed.state, id).is_some(), warns, "{source}");
             assert_eq!(unenforced_role(&testbed.state.service(id).expect("it exists").spec), None);
         }
+        let mut testbed = Testbed::new();
+        testbed.upgrade();
+        let id = testbed.service(with_task(mounting("/run/rswarm/docker.sock"), |task| {
+            if let Mount::Bind { read_only, .. } = &mut task.containers[0].mounts[0] {
+                *read_only = false;
+            }
+        }));
+        let warning = full_access_warning(&testbed.state, id).expect("a warning");
+        assert!(warning.contains("stops working when the daemon restarts"), "{warning}");
         assert!(
             unenforced_role(&mounting("/run/rswarm/docker.sock")).is_some(),
             "an earlier version stored it"

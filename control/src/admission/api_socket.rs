@@ -19,7 +19,10 @@ pub(super) fn complete(
     let has_api_sockets = state.level() >= level::API_SOCKETS && !before.is_some_and(has_node_socket);
     let default = if has_api_sockets { ApiSocket::Viewer } else { ApiSocket::Node };
     let is_upgraded = state.level() >= level::DOCKER_CLIENTS;
-    let sockets = spec.task.containers.iter().map(|container| socket(spec, container, default, is_upgraded));
+    // During an upgrade, only a service that already has unrestricted access may keep it. Restricting the socket needs
+    // the new feature level, so the request of any other service is rejected until then.
+    let is_restricted = is_upgraded || !before.is_some_and(has_unrestricted_socket);
+    let sockets = spec.task.containers.iter().map(|container| socket(spec, container, default, is_upgraded, is_restricted));
     let sockets: Vec<(ApiSocket, bool)> = sockets.collect::<Result<_, _>>()?;
     let current = spec.task.containers.iter().map(|it| (it.options.api, it.options.replaces_any_socket));
     if current.ne(sockets.iter().copied()) {
@@ -40,12 +43,23 @@ fn has_node_socket(spec: &ServiceSpec) -> bool {
     spec.task.containers.iter().any(has)
 }
 
+/// Whether a service has full access through a read-only mount of rswarm's socket, as earlier versions allowed.
+fn has_unrestricted_socket(spec: &ServiceSpec) -> bool {
+    let has = |container: &ContainerSpec| container.mounts.iter().any(is_read_only_rswarm_socket);
+    spec.task.containers.iter().any(has)
+}
+
+fn is_read_only_rswarm_socket(mount: &Mount) -> bool {
+    mount.is_rswarm_socket() && matches!(mount, Mount::Bind { read_only: true, .. })
+}
+
 /// A container's socket, and whether it replaces any `docker.sock`.
 fn socket(
     spec: &ServiceSpec,
     container: &ContainerSpec,
     default: ApiSocket,
     is_upgraded: bool,
+    is_restricted: bool,
 ) -> Result<(ApiSocket, bool), Rejection> {
     let mounts = &container.mounts;
     let label = ApiSocket::label(&spec.labels, &container.labels);
@@ -60,13 +74,12 @@ fn socket(
     }
     let has_docker = mounts.iter().any(Mount::is_docker_socket);
     let has_rswarm = mounts.iter().any(Mount::is_rswarm_socket);
-    let is_read_only =
-        mounts.iter().any(|it| it.is_rswarm_socket() && matches!(it, Mount::Bind { read_only: true, .. }));
+    let is_read_only = mounts.iter().any(is_read_only_rswarm_socket);
     let replaces_any = match role {
         // The daemon's directory can be configured, so any such file may be its socket.
         Some(ApiSocket::Viewer) => mounts.iter().any(|it| it.is_any_socket() && !it.is_docker_socket()),
         Some(ApiSocket::Admin) => has_rswarm && (is_read_only || is_upgraded),
-        Some(ApiSocket::Node) | None => is_read_only && is_upgraded,
+        Some(ApiSocket::Node) | None => is_read_only && is_restricted,
     };
     if let (Some(name), None, true) = (label, role, has_docker || has_rswarm) {
         return invalid(format!(
@@ -154,6 +167,16 @@ mod tests {
             let role = container.replaces(&container.mounts[0]).then_some(container.options.api);
             assert_eq!(role, expected, "{source} {read_only} {label:?}");
         }
+    }
+
+    #[test]
+    fn during_an_upgrade_a_new_read_only_mount_is_rejected_instead_of_getting_full_access() {
+        let mut testbed = Testbed::new();
+        let spec = asking("/run/rswarm/docker.sock", true, None);
+        assert!(testbed.ask(&Request::CreateService { spec: spec.clone(), networks: Vec::new() }).is_err());
+        let mut existing = spec.clone();
+        complete(&testbed.state, &mut existing, Some(&spec)).expect("it may keep its mount");
+        assert_eq!(existing, spec);
     }
 
     #[test]
