@@ -311,7 +311,7 @@ fn a_slow_disk_takes_so_many_writes_a_second() -> Result<()> {
     let Some(base) = workplace() else { return Ok(()) };
     let lab = Lab::up(&options(&base, "slow", 1))?;
     if let Err(why) = lab.set_disk("n1", Disk::Slow(3)) {
-        eprintln!("skipped: {why:#}");
+        rswarm_testing::skip!("{why:#}");
         return Ok(());
     }
     let file = lab.directory().join("n1/state/file");
@@ -336,7 +336,7 @@ fn a_slow_processor_is_there_for_a_part_of_the_time() -> Result<()> {
     let rejected = lab.set_cpu("n1", Some(CPU_MIN - 1)).unwrap_err().to_string();
     ensure!(rejected.contains("lab pause"), "{rejected}");
     if let Err(why) = lab.set_cpu("n1", Some(10)) {
-        eprintln!("skipped: {why:#}");
+        rswarm_testing::skip!("{why:#}");
         return Ok(());
     }
     // Until the command has used a fifth of a second, by the kernel's accounting.
@@ -548,7 +548,7 @@ fn impossible_labs_are_refused() -> Result<()> {
 /// A directory for labs, or `None` if there can be none.
 fn workplace() -> Option<TempDir> {
     if let Err(error) = rswarm_chaos::lab::require_root() {
-        eprintln!("skipped: {error}");
+        rswarm_testing::skip!("{error}");
         return None;
     }
     Some(tempfile::Builder::new().prefix("rswarm-lab-").tempdir().unwrap())

@@ -50,7 +50,7 @@ fn create(cluster: &Cluster, name: &str, options: &[&str], command: &[&str]) -> 
 fn other_programs_serve_each_other_across_nodes_and_their_sessions_outlive_daemons() {
     let files = match packaged(&PACKAGES, &TOOLS).expect("dpkg answers on Debian") {
         Ok(files) => files,
-        Err(why) => return eprintln!("skipped: {why}"),
+        Err(why) => return rswarm_testing::skip_optional!("{why}"),
     };
     scenario("programs", 3, 1, |cluster| {
         let file: &Path = &cluster.state("n1").join("programs.tar");

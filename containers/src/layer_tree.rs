@@ -101,7 +101,7 @@ mod tests {
     #[test]
     fn old_and_new_kernels_show_the_same_files_of_many_layers() {
         if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: an overlay needs root");
+            rswarm_testing::skip!("an overlay needs root");
             return;
         }
         let directory = tempfile::tempdir().unwrap();
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn a_kernel_without_the_new_option_takes_the_second_way() {
         if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: an overlay needs root");
+            rswarm_testing::skip!("an overlay needs root");
             return;
         }
         let directory = tempfile::tempdir().unwrap();

@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn the_file_system_is_in_memory_and_there_as_long_as_its_files() {
         if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: a mount needs root");
+            rswarm_testing::skip!("a mount needs root");
             return;
         }
         let directory = tempfile::tempdir().unwrap();

@@ -136,7 +136,7 @@ impl Visitor {
 /// A network for a cluster; `None` without root or Chromium, with the reason.
 fn open_room() -> Option<Sandbox> {
     if let Some(why) = missing() {
-        eprintln!("skipped: {why}");
+        rswarm_testing::skip_optional!("{why}");
         return None;
     }
     Sandbox::open()

@@ -59,11 +59,11 @@ const OTHER_OUTPUT: &[(&str, &str)] = &[
 /// The recordings; nothing if they or something that they need are missing, with a message.
 fn recordings() -> Option<Vec<Recording>> {
     let Some(directory) = std::env::var_os("RSWARM_DOCKER_RECORDINGS").map(PathBuf::from) else {
-        eprintln!("skipped: RSWARM_DOCKER_RECORDINGS does not say where the recordings are");
+        rswarm_testing::skip_optional!("RSWARM_DOCKER_RECORDINGS does not say where the recordings are");
         return None;
     };
     if image::busybox().is_none() {
-        eprintln!("skipped: busybox is not installed");
+        rswarm_testing::skip_optional!("busybox is not installed");
         return None;
     }
     Some(recording::all(&directory))
@@ -101,7 +101,7 @@ fn recorded_requests_get_the_answers_of_docker() {
 fn the_docker_command_does_what_was_recorded() {
     let Some(recordings) = recordings() else { return };
     if Command::new("docker").arg("--version").output().is_err() {
-        eprintln!("skipped: the docker command is not installed");
+        rswarm_testing::skip_optional!("the docker command is not installed");
         return;
     }
     let Some(sandbox) = Sandbox::open() else { return };

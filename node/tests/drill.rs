@@ -13,7 +13,7 @@ static TURN: Mutex<()> = Mutex::new(());
 /// Runs drills with the real binary on a lab of their own, and returns their reports.
 fn drilled(names: &[&str]) -> Result<Option<Vec<Value>>> {
     if let Err(why) = require_root() {
-        eprintln!("skipped: {why:#}");
+        rswarm_testing::skip!("{why:#}");
         return Ok(None);
     }
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
@@ -65,7 +65,7 @@ fn a_lost_worker_costs_nothing_that_was_acknowledged() -> Result<()> {
 #[test]
 fn leaders_that_are_killed_take_nothing_acknowledged_with_them() -> Result<()> {
     if let Err(why) = require_root() {
-        eprintln!("skipped: {why:#}");
+        rswarm_testing::skip!("{why:#}");
         return Ok(());
     }
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);

@@ -129,7 +129,7 @@ fn allowed() -> bool {
     }
     let spawned = command.spawn().map(|mut child| child.wait());
     if let Err(why) = &spawned {
-        eprintln!("skipped: this machine gives ordinary users no user namespaces: {why}");
+        rswarm_testing::skip!("this machine gives ordinary users no user namespaces: {why}");
     }
     spawned.is_ok()
 }

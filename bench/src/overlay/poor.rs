@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn a_question_and_its_answer_are_each_delayed() {
         let (Ok(one), Ok(two)) = (Machine::new(), Machine::new()) else {
-            return eprintln!("skipped: no network namespaces");
+            return rswarm_testing::skip!("no network namespaces");
         };
         let addresses = [1, 2].map(|last| Ipv4Addr::new(172, 30, 0, last));
         let ends = Ends { from: one.netns.clone(), to: two.netns.clone(), address: addresses[1] };

@@ -206,7 +206,7 @@ mod tests {
     #[test]
     fn a_closed_connection_and_an_answer_by_another_task_are_noticed() {
         if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: only root enters a network namespace");
+            rswarm_testing::skip!("only root enters a network namespace");
             return;
         }
         let cut = cut_after(&["t1", "t1"]);

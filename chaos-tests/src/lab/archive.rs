@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use tar::{Archive, Builder, EntryType, Header};
 
 use super::{
-    Lab, Progress, disks,
+    Lab, NodeConfig, Progress, disks,
     record::{self, Cut, NodeRecord, Record, Subnet, Worse},
     vm::Backend,
 };
@@ -53,6 +53,10 @@ struct Manifest {
     cuts: BTreeSet<Cut>,
     links: Vec<Worse>,
     nodes: Vec<NodeRecord>,
+    #[serde(default)]
+    internet: bool,
+    #[serde(default)]
+    config: Option<NodeConfig>,
 }
 
 /// The name of the lab in a file.
@@ -115,6 +119,8 @@ impl Lab {
             backend: record.backend,
             cuts: record.cuts.clone(),
             links: record.links.clone(),
+            internet: record.internet,
+            config: record.config.clone(),
             nodes: record.nodes.iter().map(|node| NodeRecord { init: None, ..node.clone() }).collect(),
         };
         let draft = {
@@ -182,6 +188,7 @@ impl Lab {
             .with_context(|| format!("cannot find the binary {}", program.display()))?;
         let mut record = Record::new(name, program, None)?;
         record.backend = manifest.backend;
+        (record.internet, record.config) = (manifest.internet, manifest.config);
         record.subnet = Some(manifest.subnet);
         record.nodes = manifest.nodes.into_iter().map(|node| NodeRecord { init: None, ..node }).collect();
         let known = |node: &String| record.nodes.iter().any(|one| one.name == *node);
@@ -195,6 +202,9 @@ impl Lab {
             disks::insert(&state, node)?;
         }
         progress(name, "disks restored");
+        if record.internet {
+            progress(name, "has Internet access, as when it was saved");
+        }
         let root = rustix::fs::open(
             &lab.directory,
             OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
@@ -452,7 +462,7 @@ mod tests {
     #[test]
     fn a_tree_comes_back_as_it_was() {
         if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: files of other users need root");
+            rswarm_testing::skip!("files of other users need root");
             return;
         }
         let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());

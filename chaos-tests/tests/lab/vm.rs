@@ -7,7 +7,7 @@ use super::*;
 /// A directory for labs, or `None` if there can be no machines.
 fn workplace() -> Option<TempDir> {
     if let Some(why) = vm::missing() {
-        eprintln!("skipped: {why}");
+        rswarm_testing::skip_optional!("{why}");
         return None;
     }
     super::workplace()

@@ -59,7 +59,7 @@ fn stage(
     tell: impl FnOnce(&Cluster) -> Result<()>,
 ) {
     if let Err(why) = require_root() {
-        eprintln!("skipped: {why:#}");
+        rswarm_testing::skip!("{why:#}");
         return;
     }
     // A story that failed has reported that itself.

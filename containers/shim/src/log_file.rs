@@ -237,7 +237,7 @@ mod tests {
     #[test]
     fn a_full_disk_drops_and_counts() {
         if !Path::new("/dev/full").exists() {
-            return eprintln!("skipped: no /dev/full");
+            return rswarm_testing::skip!("no /dev/full");
         }
         let mut log = LogFile::open("/dev/full".into(), LogOptions::default());
         log.write(b"lost\n");

@@ -674,7 +674,7 @@ mod tests {
     #[test]
     fn another_file_system_is_mounted_while_a_container_begins_and_never_removed_with_the_volume() {
         if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: mounting needs root");
+            rswarm_testing::skip!("mounting needs root");
             return;
         }
         let (directory, volumes) = room();
@@ -800,7 +800,7 @@ mod tests {
     #[test]
     fn the_first_container_fills_a_volume_from_all_layers_of_its_image() {
         if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: an overlay needs root");
+            rswarm_testing::skip!("an overlay needs root");
             return;
         }
         let (directory, volumes) = room();

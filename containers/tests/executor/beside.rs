@@ -246,7 +246,7 @@ fn a_paused_container_stands_still_and_can_be_stopped(bench: &mut Bench) {
     let pause = |id: &str| bench.wait(bench.executor.pause(id));
     if let Err(error) = pause(&burning) {
         assert!(bench.cgroups().is_empty(), "{error}");
-        return eprintln!("skipped: {error}");
+        return rswarm_testing::skip!("{error}");
     }
     let used = || bench.wait(bench.executor.stats(&burning)).unwrap().cpu_ns;
     let before = used();

@@ -113,7 +113,7 @@ fn files_for_measurements_are_open_until_a_container_ends(bench: &mut Bench) {
 fn a_unified_hierarchy_serves_as_well(bench: &mut Bench) {
     let unified = Path::new("/sys/fs/cgroup/unified");
     if !unified.join("cgroup.procs").exists() {
-        return eprintln!("skipped: the unified hierarchy is not beside the others");
+        return rswarm_testing::skip_optional!("the unified hierarchy is not beside the others");
     }
     bench.wait(bench.executor.purge()).unwrap();
     let hybrid = std::mem::replace(&mut bench.config.cgroup_mount, unified.into());
@@ -139,7 +139,7 @@ pub fn a_device_that_was_made_cannot_be_opened(bench: &mut Bench) {
 fn limits_are_seen_from_inside(bench: &mut Bench) {
     let limit = Path::new("/sys/fs/cgroup/memory/memory.limit_in_bytes");
     if !limit.exists() {
-        return eprintln!("skipped: no old memory controller");
+        return rswarm_testing::skip_optional!("no old memory controller");
     }
     let mut request = bench.request(&["limit", limit.to_str().unwrap()]);
     request.limits.memory_bytes = Some(64 << 20);
@@ -148,7 +148,7 @@ fn limits_are_seen_from_inside(bench: &mut Bench) {
 
 fn limits_are_changed_while_it_runs(bench: &mut Bench) {
     if let Some(why) = bench.executor.limits_unenforced() {
-        return eprintln!("skipped: {why}");
+        return rswarm_testing::skip_optional!("{why}");
     }
     let mut request = bench.request(&["eat-and-wait", "40"]);
     request.limits = Limits { memory_bytes: Some(128 << 20), pids: Some(50), ..Limits::default() };
@@ -183,7 +183,7 @@ fn huge_pages_are_limited_or_the_limit_is_refused(bench: &mut Bench) {
     if let Some(why) = layout.and_then(|layout| layout.lacks_huge_pages(PAGE)) {
         let rejected = bench.start(request).unwrap_err().to_string();
         assert!(rejected.contains(&why), "{rejected}");
-        return eprintln!("skipped: {why}");
+        return rswarm_testing::skip_optional!("{why}");
     }
     let pages = Pages::make(8);
     let id = bench.start(request).unwrap();
@@ -303,7 +303,7 @@ fn the_limits_that_were_asked_for_last_hold(bench: &mut Bench) {
 fn unlimited(bench: &Bench) -> bool {
     let reason = bench.executor.limits_unenforced();
     if let Some(reason) = reason {
-        eprintln!("skipped: {reason}");
+        rswarm_testing::skip_optional!("{reason}");
     }
     reason.is_some()
 }

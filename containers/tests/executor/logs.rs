@@ -145,7 +145,7 @@ fn a_log_may_be_kept_nowhere_or_in_the_journal(bench: &mut Bench) {
     request.log.driver = LogDriver::Journald;
     request.journal = vec![("CONTAINER_ID".into(), request.id.clone())];
     if socket.exists() {
-        return eprintln!("skipped: this machine's own journal is not written to");
+        return rswarm_testing::skip_optional!("this machine's own journal is not written to");
     }
     match bench.wait(bench.executor.create(request.clone())) {
         Err(Error::Invalid { reason, .. }) => assert!(reason.contains("no journal at"), "{reason}"),

@@ -67,7 +67,7 @@ fn outside(args: &[String]) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     if !rustix::process::geteuid().is_root() {
-        eprintln!("skipped: containers need root");
+        rswarm_testing::skip!("containers need root");
         return ExitCode::SUCCESS;
     }
     let exact = args.iter().any(|arg| arg == "--exact");
@@ -98,7 +98,7 @@ fn hold(claims: impl Iterator<Item = &'static Claim>) -> ExitCode {
 fn all_this_holds_on_another_kernel_with_a_unified_hierarchy(_: &mut Bench) {
     let kernel = match rswarm_chaos::vm::Kernel::without_networks() {
         Ok(kernel) => kernel,
-        Err(why) => return eprintln!("skipped: {why:#}"),
+        Err(why) => return rswarm_testing::skip!("{why:#}"),
     };
     println!("a machine with Linux {}:", kernel.release);
     let fixture = tempfile::tempdir().unwrap();

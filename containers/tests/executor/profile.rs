@@ -136,7 +136,7 @@ fn a_32_bit_program_runs(bench: &mut Bench) {
     let path = bench.image().join("bin/old");
     write_old_program(&path);
     if std::process::Command::new(&path).output().is_err() {
-        return eprintln!("skipped: this machine runs no programs of i386");
+        return rswarm_testing::skip_optional!("this machine runs no programs of i386");
     }
     let mut request = bench.request(&[]);
     request.args = vec!["/bin/old".into()];
@@ -150,7 +150,7 @@ fn a_program_whose_file_asks_for_a_capability_runs(bench: &mut Bench) {
     let net_raw = [0x0200_0001_u32, 1 << 13, 0, 0, 0].map(u32::to_le_bytes).concat();
     let flags = rustix::fs::XattrFlags::empty();
     if let Err(error) = rustix::fs::setxattr(&path, "security.capability", &net_raw, flags) {
-        return eprintln!("skipped: files have no capabilities here: {error}");
+        return rswarm_testing::skip!("files have no capabilities here: {error}");
     }
     for user in ["", "web"] {
         let mut request = bench.request(&["exit", "3"]);

@@ -25,7 +25,7 @@ pub fn installed(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path).map(|at| at.join(name)).find(|at| at.is_file());
     if found.is_none() {
-        eprintln!("skipped: {name} is not installed");
+        rswarm_testing::skip_optional!("{name} is not installed");
     }
     found
 }
@@ -38,7 +38,7 @@ fn by_runc(bench: &mut Bench) -> bool {
         Ok(executor) => bench.executor = executor,
         Err(Error::Runtime(why)) if bench.executor.limits_unenforced().is_some() => {
             bench.config.runtime = None;
-            eprintln!("skipped: {why}");
+            rswarm_testing::skip_optional!("{why}");
             return false;
         }
         Err(error) => panic!("{error}"),

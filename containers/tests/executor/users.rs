@@ -27,7 +27,7 @@ pub fn cannot(bench: &mut Bench) -> bool {
     match bench.start(request) {
         Ok(_) => false,
         Err(Error::Start { message, .. }) if message.contains("ID-mapped mount") => {
-            eprintln!("skipped: {message}");
+            rswarm_testing::skip!("{message}");
             true
         }
         Err(error) => panic!("{error}"),

@@ -84,8 +84,8 @@ fn a_zstd_layer_may_begin_with_a_frame_to_skip() {
 #[test]
 fn devices_that_every_container_has_are_kept_for_chroots() {
     if !rustix::process::geteuid().is_root() {
-        eprintln!(
-            "skipped: devices_that_every_container_has_are_kept_for_chroots makes devices, which needs root"
+        rswarm_testing::skip!(
+            "devices_that_every_container_has_are_kept_for_chroots makes devices, which needs root"
         );
         return;
     }

@@ -253,7 +253,7 @@ impl Real {
     /// Starts the registry; `None`, with a message, if it is not installed.
     fn start(test: &str, extra: &str) -> Option<Self> {
         if Command::new("docker-registry").arg("--version").stdout(Stdio::null()).status().is_err() {
-            eprintln!("skipped: {test} needs the program docker-registry (Debian's package of that name)");
+            rswarm_testing::skip_optional!("{test} needs the program docker-registry (Debian's package of that name)");
             return None;
         }
         let directory = tempfile::tempdir().unwrap();
@@ -431,7 +431,7 @@ fn a_saved_image_is_the_same_when_it_is_loaded() {
 fn archives_are_exchanged_with_skopeo() {
     let skopeo = |words: &[&str]| Command::new("skopeo").args(words).stdout(Stdio::null()).output();
     if skopeo(&["--version"]).is_err() {
-        eprintln!("skipped: archives_are_exchanged_with_skopeo needs the program skopeo");
+        rswarm_testing::skip_optional!("archives_are_exchanged_with_skopeo needs the program skopeo");
         return;
     }
     let directory = tempfile::tempdir().unwrap();

@@ -18,7 +18,7 @@ use tar::EntryType;
 fn is_root(test: &str) -> bool {
     let root = rustix::process::geteuid().is_root();
     if !root {
-        eprintln!("skipped: {test} makes devices and owners, which needs root");
+        rswarm_testing::skip!("{test} makes devices and owners, which needs root");
     }
     root
 }
@@ -242,7 +242,7 @@ fn owners_modes_times_and_attributes_are_kept() {
     }
     let fixture = Fixture::new();
     if fixture.store.userxattr() {
-        eprintln!("skipped: this user namespace does not have the owners that the test sets");
+        rswarm_testing::skip!("this user namespace does not have the owners that the test sets");
         return;
     }
     let capability = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 10, 0, 0, 0, 0, 0, 0, 0];

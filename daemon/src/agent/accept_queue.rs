@@ -100,7 +100,7 @@ mod tests {
     #[tokio::test]
     async fn a_program_has_limited_time_to_accept_its_waiting_connections() {
         if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: network namespaces need root");
+            rswarm_testing::skip!("network namespaces need root");
             return;
         }
         let (accept, requested) = mpsc::channel::<()>();

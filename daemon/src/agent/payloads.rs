@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn payloads_outlive_the_daemon_and_go_with_their_assignment() {
         if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: a mount needs root");
+            rswarm_testing::skip!("a mount needs root");
             return;
         }
         let directory = tempfile::tempdir().unwrap();

@@ -37,7 +37,7 @@ impl Pins {
     /// `None`, with the reason on stderr, if this process is not root.
     fn new() -> Option<Self> {
         if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: namespaces need root");
+            rswarm_testing::skip!("namespaces need root");
             return None;
         }
         Some(Self { dir: tempfile::tempdir().unwrap() })

@@ -103,7 +103,7 @@ fn a_device_goes_to_a_program_with_another_runtime_too() {
     let Some(sandbox) = Sandbox::open() else { return };
     let path = std::env::var_os("PATH").unwrap_or_default();
     let Some(runc) = std::env::split_paths(&path).map(|at| at.join("runc")).find(|at| at.is_file()) else {
-        eprintln!("skipped: runc is not installed");
+        rswarm_testing::skip_optional!("runc is not installed");
         return;
     };
     let node = node(&sandbox, &format!("runtime = {runc:?}"));

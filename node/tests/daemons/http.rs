@@ -205,7 +205,7 @@ fn a_gateway_that_hangs_is_replaced() {
     let mut node = sandbox.daemon("n1");
     serve(&sandbox, &node);
     if sandbox.groups().is_empty() {
-        return eprintln!("skipped: this machine has no cgroups");
+        return rswarm_testing::skip!("this machine has no cgroups");
     }
     let first = gateway(&sandbox).expect("it runs");
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(first), nix::sys::signal::Signal::SIGSTOP)

@@ -12,7 +12,7 @@ use std::path::Path;
 /// Requests fail once the result is dropped.
 fn hang(directory: &Path) -> Option<File> {
     let Ok(device) = File::options().read(true).write(true).open("/dev/fuse") else {
-        eprintln!("skipped: there is no /dev/fuse");
+        rswarm_testing::skip!("there is no /dev/fuse");
         return None;
     };
     let none = None::<&str>;

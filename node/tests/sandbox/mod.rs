@@ -31,7 +31,7 @@ impl Sandbox {
     pub fn open() -> Option<Self> {
         static ROOMS: AtomicU32 = AtomicU32::new(0);
         if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: a network of one's own needs root");
+            rswarm_testing::skip!("a network of one's own needs root");
             return None;
         }
         let directory = tempfile::Builder::new().prefix("refusals").tempdir().expect("a directory");

@@ -54,7 +54,7 @@ fn net() -> NetworkId {
 /// Runs `body` in a new namespace that acts as the host, with the addresses of three nodes and a client.
 fn on_a_host<F: Future<Output = ()>>(body: impl FnOnce(Links) -> F + Send + 'static) {
     if !nix::unistd::geteuid().is_root() {
-        eprintln!("skipped: network namespaces need root");
+        rswarm_testing::skip!("network namespaces need root");
         return;
     }
     let host = std::thread::spawn(move || {

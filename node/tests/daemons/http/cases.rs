@@ -66,7 +66,7 @@ while (my $client = $port->accept) {
 fn a_web_socket_outlives_a_hundred_routes_and_the_daemon() {
     let Some(sandbox) = Sandbox::open() else { return };
     if !Path::new("/usr/bin/perl").exists() {
-        eprintln!("skipped: the task is a program for perl");
+        rswarm_testing::skip_optional!("the task is a program for perl");
         return;
     }
     let mut node = sandbox.manager("n1");

@@ -1,0 +1,65 @@
+//! Reports tests that cannot run on this machine. Rust's test harness counts a test that returns early as passed and
+//! hides its output, so a skip is written past the harness, where `.ci/test` counts it.
+//!
+//! `RSWARM_ALLOW_SKIPS` turns skips into failures: `none` allows no skip, and `optional` only those of
+//! [`skip_optional!`]. Without the variable, any test may be skipped.
+
+use std::fmt::Arguments;
+use std::io::Write as _;
+
+/// Reports that the test lacks something that CI must have, such as root. The caller then returns.
+#[macro_export]
+macro_rules! skip {
+    ($($reason:tt)+) => { $crate::report_skip($crate::Prerequisite::Required, format_args!($($reason)+)) };
+}
+
+/// Reports that the test lacks something that `.ci/run` does not provide: a third-party program, third-party files or
+/// a particular kernel configuration. The caller then returns.
+#[macro_export]
+macro_rules! skip_optional {
+    ($($reason:tt)+) => { $crate::report_skip($crate::Prerequisite::Optional, format_args!($($reason)+)) };
+}
+
+/// What a skipped test lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Prerequisite {
+    /// See [`skip!`].
+    Required,
+    /// See [`skip_optional!`].
+    Optional,
+}
+
+/// Writes a line about the current test to the real standard error.
+///
+/// # Panics
+///
+/// If `RSWARM_ALLOW_SKIPS` does not allow this skip.
+#[track_caller]
+pub fn report_skip(missing: Prerequisite, reason: Arguments<'_>) {
+    let setting = std::env::var("RSWARM_ALLOW_SKIPS").ok();
+    assert!(is_allowed(missing, setting.as_deref()), "RSWARM_ALLOW_SKIPS forbids this skip: {reason}");
+    let line = format!("\nskipped: {}: {reason}\n", std::thread::current().name().unwrap_or("a test"));
+    std::io::stderr().write_all(line.as_bytes()).expect("standard error is writable");
+}
+
+fn is_allowed(missing: Prerequisite, setting: Option<&str>) -> bool {
+    setting.is_none_or(|setting| setting == "optional" && missing == Prerequisite::Optional)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Prerequisite::{Optional, Required};
+    use super::is_allowed;
+
+    #[test]
+    fn the_setting_decides_which_skips_fail() {
+        for (setting, required, optional) in [
+            (None, true, true),
+            (Some("optional"), false, true),
+            (Some("none"), false, false),
+            (Some("misspelled"), false, false),
+        ] {
+            assert_eq!((is_allowed(Required, setting), is_allowed(Optional, setting)), (required, optional));
+        }
+    }
+}
