@@ -157,8 +157,7 @@ impl Local {
         let tail = u32::from_le_bytes(random());
         let of_backup = ClusterEpoch(backup.cluster().map_or(1, |cluster| cluster.epoch));
         let epoch = of_backup.restored(clock::now().0 / 1000, tail);
-        let Restored { state, node, member_id } =
-            restore(&backup, &bootstrap_node, epoch.0, clock::now())?;
+        let Restored { state, node, member_id } = restore(&backup, &bootstrap_node, epoch.0, clock::now())?;
         let nodes = backup.nodes().map(|node| node.hostname.clone()).collect();
         let services = u32::try_from(state.services().count()).unwrap_or(u32::MAX);
         let cluster = state.cluster().context("the backup contains no cluster")?.clone();
@@ -193,7 +192,7 @@ impl Local {
         manager::log_identity::claim(&state_dir, member_id.0)?;
         let location = manager::LogLocation {
             state_dir: state_dir.clone(),
-            member_id.0,
+            member_id: member_id.0,
             cluster: cluster.id,
             epoch,
             patient: host_services.config.patient,

@@ -1,0 +1,139 @@
+//! `rswarm daemon`: runs the node beside the servers that are built on its API.
+
+use crate::memory;
+use anyhow::{Context as _, Result};
+use rswarm::config::{Config, DockerPort, Flags, Otlp};
+use rswarm::idle_memory;
+use rswarm::own_state::OwnState;
+use rswarm::task_sockets::TaskSocket;
+use rswarm_docker_api::{ReadState, TlsFiles, TlsPort};
+use rswarm_metrics::OtlpEndpoint;
+use std::io::Write as _;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::runtime::Builder;
+use tokio::sync::mpsc;
+use std::process::ExitCode;
+
+/// How long a stopping daemon waits for its blocking work.
+const BLOCKING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+
+/// How many new container sockets may wait to be served.
+const SOCKET_QUEUE: usize = 64;
+
+/// Runs a node until it is asked to stop.
+pub fn run(flags: Flags, socket: PathBuf) -> ExitCode {
+    rswarm::telemetry::init();
+    let run = || -> Result<()> {
+        // The process that starts the daemon may block signals, and the daemon inherits that: SIGTERM would
+        // not arrive. Threads inherit it too, so signals are unblocked before any thread starts.
+        nix::sys::signal::SigSet::empty().thread_set_mask().context("cannot unblock signals")?;
+        let config = Config::new(flags, Some(socket))?;
+        let port = tls_port(&config)?;
+        let otlp = otlp(&config)?;
+        idle_memory::release_with(memory::release);
+        let runtime = idle_memory::watch(&mut Builder::new_multi_thread()).enable_all().build();
+        let runtime = runtime.context("cannot start the async runtime")?;
+        let result = runtime.block_on(async {
+            let (docker, daemon) = (config.run_dir.join("docker.sock"), config.socket.clone());
+            let metrics = serve_metrics(config.metrics_addr, daemon.clone());
+            let exported = export(otlp, daemon.clone());
+            let (sender, sockets) = mpsc::channel(SOCKET_QUEUE);
+            let own = OwnState::default();
+            let read = own.clone();
+            let state: ReadState = Arc::new(move || read.fresh());
+            tokio::select! {
+                ended = rswarm::daemon::run(config, sender, own) => ended,
+                () = serve_docker_api(&docker, daemon.clone(), state.clone()) => unreachable!("never completes"),
+                () = serve_docker_api_tls(port, daemon, state) => unreachable!("never completes"),
+                () = metrics => unreachable!("never completes"),
+                () = exported => unreachable!("never completes"),
+                () = serve_docker_api_in_containers(sockets) => unreachable!("never completes"),
+            }
+        });
+        // Dropping the runtime would wait for threads that a hung file system blocks.
+        runtime.shutdown_timeout(BLOCKING_TIMEOUT);
+        result
+    };
+    match run() {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            // Standard error may be a file on a full disk; then only the exit code reports the error.
+            let priority = if rswarm::telemetry::is_journal() { "<3>" } else { "" };
+            let _ = writeln!(std::io::stderr(), "{priority}Error: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Serves the Docker API. The node keeps running if this fails.
+async fn serve_docker_api(socket: &Path, daemon: PathBuf, state: ReadState) {
+    if let Err(error) = rswarm_docker_api::serve(socket, daemon, state).await {
+        tracing::warn!("cannot serve the Docker API: {error:#}");
+    }
+    std::future::pending().await
+}
+
+/// The TLS listener for remote Docker clients, if configured.
+fn tls_port(config: &Config) -> Result<Option<TlsPort>> {
+    let Some(DockerPort { addr, ca, cert, key }) = config.docker_port.clone() else { return Ok(None) };
+    TlsPort::new(addr, TlsFiles { ca, cert, key }).context("cannot use docker-addr").map(Some)
+}
+
+/// Serves the Docker API to remote clients.
+async fn serve_docker_api_tls(port: Option<TlsPort>, daemon: PathBuf, state: ReadState) {
+    if let Some(port) = port
+        && let Err(error) = port.serve(daemon, state).await
+    {
+        tracing::warn!("cannot serve the Docker API over TLS: {error:#}");
+    }
+    std::future::pending().await
+}
+
+/// Serves the Docker API to containers, each on its own socket.
+async fn serve_docker_api_in_containers(mut sockets: mpsc::Receiver<TaskSocket>) {
+    while let Some(TaskSocket { task, listener, access, ended }) = sockets.recv().await {
+        tokio::spawn(async move {
+            tokio::select! {
+                () = ended.cancelled() => {}
+                served = rswarm_docker_api::serve_container(task, listener, move || access.connect()) => {
+                    if let Err(error) = served {
+                        tracing::warn!("cannot serve the Docker API to a container: {error:#}");
+                    }
+                }
+            }
+        });
+    }
+    std::future::pending().await
+}
+
+/// Serves metrics at this address, if there is one.
+async fn serve_metrics(addr: Option<SocketAddr>, daemon: PathBuf) {
+    if let Some(addr) = addr {
+        rswarm_metrics::serve_metrics(addr, daemon).await;
+    }
+    std::future::pending().await
+}
+
+/// The OpenTelemetry collector endpoint, if configured.
+fn otlp(config: &Config) -> Result<Option<OtlpEndpoint>> {
+    let Some(Otlp { endpoint, headers }) = &config.otlp else { return Ok(None) };
+    OtlpEndpoint::new(endpoint, headers).context("cannot use otlp.endpoint").map(Some)
+}
+
+/// Exports OpenTelemetry data to this endpoint, if there is one.
+async fn export(endpoint: Option<OtlpEndpoint>, daemon: PathBuf) {
+    if let Some(endpoint) = endpoint {
+        rswarm_metrics::export_otlp(endpoint, daemon).await;
+    }
+    std::future::pending().await
+}
+
+/// Checks a configuration file as a starting daemon does.
+fn validate_config(path: &Path) -> Result<()> {
+    let config = Config::new(Flags { config: path.into(), ..Flags::default() }, None)?;
+    tls_port(&config)?;
+    otlp(&config).map(drop)
+}
+
