@@ -101,12 +101,12 @@ fn the_manual_has_the_keys_that_inspect_shows() {
     add_samples::<Service>(&mut rows, service::service);
     add_samples::<Content>(&mut rows, |config| content::content(config, None));
     add_samples::<Network>(&mut rows, network::network);
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/cli.md");
-    let mut page = include_str!("../../../docs/cli.md").to_owned();
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/json.md");
+    let mut page = include_str!("../../../docs/json.md").to_owned();
     for (title, keys) in rows {
         let head = format!("\n| {title} | ");
         let begin =
-            page.find(&head).unwrap_or_else(|| panic!("docs/cli.md has no row `{title}`")) + head.len();
+            page.find(&head).unwrap_or_else(|| panic!("docs/json.md has no row `{title}`")) + head.len();
         let end = begin + page[begin..].find(" |\n").expect("the row ends");
         page.replace_range(begin..end, &keys.text(", "));
     }
