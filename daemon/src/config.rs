@@ -1,15 +1,17 @@
 //! The daemon's configuration: flags, and `/etc/rswarm/rswarm.toml` for settings that no flag overrides.
 
 mod egress_target;
+mod file;
 
 pub use egress_target::EgressTarget;
+pub use file::{Key, Otlp, Registry, tables};
 
 use anyhow::{Context, Result};
+use file::File;
 use rswarm_containers::cdi;
 use rswarm_containers::executor::UserIds;
 use rswarm_control::disk::Thresholds;
 use rswarm_control::model::{GenericResources, Labels, stocks};
-use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -46,52 +48,6 @@ pub struct Flags {
     pub config: PathBuf,
 }
 
-/// The configuration file. All its keys are optional; a flag overrides the file.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "kebab-case")]
-struct File {
-    state_dir: Option<PathBuf>,
-    run_dir: Option<PathBuf>,
-    socket: Option<PathBuf>,
-    cgroup_parent: Option<String>,
-    listen_addr: Option<SocketAddr>,
-    metrics_addr: Option<SocketAddr>,
-    user_ids: Option<String>,
-    runtime: Option<PathBuf>,
-    cdi_spec_dirs: Option<Vec<PathBuf>>,
-    shared_paths: Option<Vec<PathBuf>>,
-    docker_addr: Option<SocketAddr>,
-    docker_tls_ca: Option<PathBuf>,
-    docker_tls_cert: Option<PathBuf>,
-    docker_tls_key: Option<PathBuf>,
-    #[serde(default)]
-    patient: bool,
-    #[serde(default)]
-    insecure_registries: Vec<String>,
-    #[serde(default)]
-    labels: Vec<String>,
-    #[serde(default)]
-    generic_resources: Vec<String>,
-    #[serde(default)]
-    registry: BTreeMap<String, Registry>,
-    otlp: Option<Otlp>,
-    trunk_port: Option<u16>,
-    egress_target: Option<String>,
-    image_gc_threshold: Option<u8>,
-    disk_pressure_threshold: Option<u8>,
-}
-
-/// The OpenTelemetry collector to export to: `[otlp]`.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "kebab-case")]
-pub struct Otlp {
-    /// The address without `/v1/metrics`, such as `http://collector:4318`.
-    pub endpoint: String,
-    /// Headers of the requests, which may hold a secret.
-    #[serde(default)]
-    pub headers: BTreeMap<String, String>,
-}
-
 /// The TCP listener for remote Docker clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DockerPort {
@@ -103,19 +59,6 @@ pub struct DockerPort {
     pub cert: PathBuf,
     /// The key of that certificate (PEM).
     pub key: PathBuf,
-}
-
-/// Settings of one registry: `[registry."lan:5000"]`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
-pub struct Registry {
-    /// Mirrors that are tried before the registry itself, in this order: hosts or URLs.
-    pub mirrors: Vec<String>,
-    /// The CA certificate (PEM) for the registry, in addition to the system trust store.
-    pub ca: Option<PathBuf>,
-    /// The registry is used without TLS. `insecure` is the former name of this key.
-    #[serde(rename = "plain-http", alias = "insecure")]
-    pub insecure: bool,
 }
 
 /// The daemon's resolved configuration.
@@ -447,7 +390,7 @@ mod tests {
     fn plain_http_is_known_by_its_former_name_too() {
         for key in ["plain-http", "insecure"] {
             let file: File = toml::from_str(&format!("[registry.\"lan:5000\"]\n{key} = true")).unwrap();
-            assert!(file.registry["lan:5000"].insecure, "{key}");
+            assert!(file.registry["lan:5000"].plain_http, "{key}");
         }
     }
 

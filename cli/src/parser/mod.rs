@@ -7,7 +7,7 @@ pub mod help;
 mod names;
 mod tips;
 
-pub use names::translated;
+pub use names::{NAMES, translated};
 
 use clap::error::Error;
 use clap::{Command, Parser};

@@ -1,0 +1,175 @@
+//! The keys of `rswarm.toml`. Each is declared with its description and default, from which `rswarm reference` generates
+//! the manual.
+
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+/// A key, as the manual describes it.
+#[derive(Clone, Debug)]
+pub struct Key {
+    /// Its name in the file.
+    pub name: String,
+    /// A TOML value in backticks, or a phrase.
+    pub default: &'static str,
+    /// What it means, with code in backticks.
+    pub description: &'static str,
+}
+
+/// The tables of the file, each with its header and its keys. The top level has no header.
+pub fn tables() -> [(Option<&'static str>, Vec<Key>); 3] {
+    [(None, File::keys()), (Some("[registry.\"HOST\"]"), Registry::keys()), (Some("[otlp]"), Otlp::keys())]
+}
+
+/// Declares a table. The text after `=` only describes a key's default, which `Config::new` applies.
+macro_rules! table {
+    ($(#[$meta:meta])* $visibility:vis struct $table:ident {
+        $($(#[doc = $doc:literal])+ $(#[serde($($serde:tt)+)])? $key:ident: $type:ty = $default:literal,)+
+    }) => {
+        $(#[$meta])*
+        #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+        #[serde(deny_unknown_fields, rename_all = "kebab-case")]
+        $visibility struct $table {
+            $($(#[doc = $doc])+ $(#[serde($($serde)+)])? pub $key: $type,)+
+        }
+
+        impl $table {
+            fn keys() -> Vec<Key> {
+                vec![$(Key {
+                    name: stringify!($key).replace('_', "-"),
+                    default: $default,
+                    description: concat!($($doc),+).trim_start(),
+                }),+]
+            }
+        }
+    };
+}
+
+table! {
+    /// The configuration file. All its keys are optional; a flag overrides the file.
+    pub(super) struct File {
+        /// Directory for the node's identity, Raft log, images and containers. `RSWARM_STATE_DIR` overrides it.
+        state_dir: Option<PathBuf> = r#"`"/var/lib/rswarm"`"#,
+        /// Directory for runtime files, which need not survive a reboot. `RSWARM_RUN_DIR` overrides it.
+        run_dir: Option<PathBuf> = "the directory of the daemon's socket, normally `/run/rswarm`",
+        /// Has no effect on `rswarm daemon`. Set the path of the API socket with `--socket` or `RSWARM_SOCKET`, for the
+        /// daemon and for its clients.
+        socket: Option<PathBuf> = "none",
+        /// Address for traffic between nodes, as `IP:PORT`, unless `init` or `join` sets another. A wildcard address
+        /// listens on both IPv4 and IPv6.
+        listen_addr: Option<SocketAddr> = r#"`"0.0.0.0:2377"`"#,
+        /// Use longer Raft timeouts, for slow or distant managers. Set this on all managers or none.
+        #[serde(default)]
+        patient: bool = "`false`",
+        /// Labels of this node, such as `["rack=r1"]`. Constraints refer to them as `engine.labels.rack`.
+        #[serde(default)]
+        labels: Vec<String> = "`[]`",
+        /// Resources that tasks can reserve with `--generic-resource`, counted or named: `["gpu=2", "nic=eth1"]`.
+        #[serde(default)]
+        generic_resources: Vec<String> = "`[]`",
+        /// Absolute paths of directories that have the same files on all nodes, such as NFS mounts. Bind mounts below
+        /// them do not pin a task to its node.
+        shared_paths: Option<Vec<PathBuf>> = "`[]`",
+        /// Parent cgroup of all containers, relative to the root cgroup.
+        cgroup_parent: Option<String> = "the cgroup that systemd delegates to the daemon, or else `rswarm`",
+        /// Range of host user and group IDs for containers with `--userns auto`, as `FIRST:COUNT`.
+        user_ids: Option<String> = r#"`"1879048192:268304384"`"#,
+        /// Absolute path of an OCI runtime that creates the containers: runc 1.1, crun 1.0, youki 0.3 or later. Some
+        /// container options need the built-in runtime. The daemon does not start if the runtime is unusable.
+        runtime: Option<PathBuf> = "the built-in runtime",
+        /// Directories of Container Device Interface (CDI) files, which describe devices such as GPUs. A later directory
+        /// overrides an earlier one.
+        cdi_spec_dirs: Option<Vec<PathBuf>> = r#"`["/etc/cdi", "/var/run/cdi"]`"#,
+        /// Disk usage, in percent, at which the node removes unused images. 100 turns this off.
+        image_gc_threshold: Option<u8> = "85 percent",
+        /// Disk usage, in percent, at which the node gets no new tasks. 100 turns this off.
+        disk_pressure_threshold: Option<u8> = "95 percent, unless 5 GiB are still free",
+        /// Target of the probe that checks outbound connections from containers: `HOST:PORT`, or `none` to send nothing.
+        /// `RSWARM_EGRESS_TARGET` overrides it.
+        egress_target: Option<String> = "the host's DNS server, or else another node",
+        /// Registries that are reached over plain HTTP, by host or CIDR block: `["old.lan:5000", "10.0.0.0/8"]`. Unlike in
+        /// Docker, this does not allow unverified TLS; set the registry's `ca` for that.
+        #[serde(default)]
+        insecure_registries: Vec<String> = "`[]`",
+        /// Settings of individual registries, each in a table such as `[registry."docker.io"]`.
+        #[serde(default)]
+        registry: BTreeMap<String, Registry> = "none",
+        /// Address to serve Prometheus metrics on, as `IP:PORT`. It has no authentication.
+        metrics_addr: Option<SocketAddr> = "none",
+        /// The OpenTelemetry collector to export metrics, events and rollouts to, in the table `[otlp]`.
+        otlp: Option<Otlp> = "nothing is exported",
+        /// Address to serve the Docker API on over mutual TLS, as `IP:PORT`. Its clients have full access. Requires
+        /// `docker-tls-ca`, `docker-tls-cert` and `docker-tls-key`.
+        docker_addr: Option<SocketAddr> = "none",
+        /// Path of the CA certificates (PEM) that verify the clients of `docker-addr`.
+        docker_tls_ca: Option<PathBuf> = "none",
+        /// Path of the server certificate (PEM) for `docker-addr`.
+        docker_tls_cert: Option<PathBuf> = "none",
+        /// Path of the private key (PEM) for `docker-tls-cert`.
+        docker_tls_key: Option<PathBuf> = "none",
+        /// Obsolete. It is accepted with a warning and has no effect.
+        trunk_port: Option<u16> = "none",
+    }
+}
+
+table! {
+    /// Settings of one registry: `[registry."lan:5000"]`.
+    pub struct Registry {
+        /// Mirrors to try before the registry itself, in this order: hosts, or URLs without a path.
+        #[serde(default)]
+        mirrors: Vec<String> = "`[]`",
+        /// Path of the registry's CA certificate (PEM), which is trusted in addition to the system trust store.
+        ca: Option<PathBuf> = "none",
+        /// Reach the registry over plain HTTP. The former name of this key, `insecure`, also works.
+        #[serde(default, alias = "insecure")]
+        plain_http: bool = "`false`",
+    }
+}
+
+table! {
+    /// The OpenTelemetry collector to export to: `[otlp]`.
+    pub struct Otlp {
+        /// URL of the collector for OTLP over HTTP, without `/v1/metrics`, such as `http://collector:4318`.
+        endpoint: String = "none; the table requires this key",
+        /// Headers to send with each request, such as `{ authorization = "Bearer TOKEN" }`.
+        #[serde(default)]
+        headers: BTreeMap<String, String> = "`{}`",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Config, Flags};
+
+    #[test]
+    fn setting_a_key_to_its_documented_default_changes_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = |text: &str| {
+            let path = dir.path().join("rswarm.toml");
+            std::fs::write(&path, text).unwrap();
+            format!("{:?}", Config::new(Flags { config: path, ..Flags::default() }, None).expect(text))
+        };
+        for (header, keys) in tables() {
+            let required = if header == Some("[otlp]") { "endpoint = \"http://collector\"" } else { "" };
+            let without = format!("{}\n{required}\n", header.unwrap_or_default());
+            let values = keys.iter().filter(|key| key.default.starts_with('`'));
+            let lines: Vec<_> =
+                values.map(|key| format!("{} = {}", key.name, key.default.trim_matches('`'))).collect();
+            assert!(!lines.is_empty(), "{header:?}");
+            assert_eq!(config(&(without.clone() + &lines.join("\n"))), config(&without));
+        }
+    }
+
+    #[test]
+    fn every_documented_key_is_one_that_the_parser_expects() {
+        for (header, keys) in tables() {
+            let text = format!("{}\nunknown = 1", header.unwrap_or_default());
+            let error = toml::from_str::<File>(&text).unwrap_err().to_string();
+            for key in keys {
+                assert!(error.contains(&format!("`{}`", key.name)), "{}: {error}", key.name);
+            }
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! The reference as man pages, for the packages.
+
+use super::{CONFIGURATION, Page, examples, full_name, spans, tree, usage};
+use anyhow::Result;
+use clap::Command;
+use clap_mangen::Man;
+use clap_mangen::roff::{Inline, Roff, bold, roman};
+
+/// A page in section 1 for each command, and one in section 5 for the configuration file.
+pub fn pages(root: &Command) -> Result<Vec<Page>> {
+    let source = format!("rswarm {}", env!("CARGO_PKG_VERSION"));
+    let commands = tree(root).into_iter().map(|command| command_page(command, &source));
+    commands.chain([configuration_page(&source)]).collect()
+}
+
+fn command_page(command: &Command, source: &str) -> Result<Page> {
+    // The default synopsis lists every option, and some commands have more than a hundred.
+    let man = titled(command.clone().override_usage(usage(command)), source);
+    let mut text = Vec::new();
+    man.render(&mut text)?;
+    let mut roff = Roff::new();
+    if !examples(command).is_empty() {
+        roff.control("SH", ["EXAMPLES"]).control("nf", []);
+        for line in examples(command) {
+            roff.text([roman(*line)]);
+        }
+        roff.control("fi", []);
+    }
+    let parent =
+        full_name(command).rsplit_once(' ').map(|(parent, _)| format!("{}(1)", parent.replace(' ', "-")));
+    roff.control("SH", ["SEE ALSO"]).text([roman(parent.unwrap_or_else(|| "rswarm.toml(5)".into()))]);
+    roff.to_writer(&mut text)?;
+    Ok((man.get_filename(), String::from_utf8(text)?))
+}
+
+fn configuration_page(source: &str) -> Result<Page> {
+    let mut text = Vec::new();
+    let file = Command::new("rswarm.toml").about("Configuration file of the rswarm daemon");
+    let man = titled(file, source).section("5");
+    man.render_title(&mut text)?;
+    man.render_name_section(&mut text)?;
+    let mut roff = Roff::new();
+    roff.control("SH", ["DESCRIPTION"]).text(styled(CONFIGURATION)).control("SH", ["KEYS"]);
+    for (header, keys) in rswarm::config::tables() {
+        if let Some(header) = header {
+            // The heading is on a line of its own, because an argument cannot contain quotes.
+            roff.control("SS", []).text([roman(header)]);
+        }
+        for key in keys {
+            roff.control("TP", []).text([bold(key.name)]).text(styled(key.description));
+            roff.control("br", []).text(styled(&format!("Default: {}", key.default)));
+        }
+    }
+    roff.control("SH", ["SEE ALSO"]).text([roman("rswarm(1), rswarm-daemon(1)")]);
+    roff.to_writer(&mut text)?;
+    Ok((man.get_filename(), String::from_utf8(text)?))
+}
+
+/// Sets the header and footer. The date is empty for reproducible builds, and quoted so that roff does not skip it.
+fn titled(command: Command, source: &str) -> Man {
+    Man::new(command).date("\"\"").source(source).manual("rswarm manual")
+}
+
+/// Text with its code spans in bold.
+fn styled(text: &str) -> Vec<Inline> {
+    spans(text).map(|(span, is_code)| if is_code { bold(span) } else { roman(span) }).collect()
+}
