@@ -1,7 +1,8 @@
 //! `rswarm service ls`
 
+use super::hostnames::{hostnames, label_routes};
 use crate::output::{Listing, Options, Struct, filter};
-use crate::{Context, pb};
+use crate::{Client, Context, pb};
 use anyhow::Result;
 use rswarm_client::checked;
 use rswarm_control::model::{PortMode, Service};
@@ -22,17 +23,25 @@ pub const LISTING: Listing = Listing {
         ("Replicas", "REPLICAS"),
         ("Image", "IMAGE"),
         ("Ports", "PORTS"),
+        ("Hostnames", "HOSTNAMES"),
     ],
     table: "{{.ID}}\t{{.Name}}\t{{.Mode}}\t{{.Replicas}}\t{{.Image}}\t{{.Ports}}",
     raw: "id: {{.ID}}\nname: {{.Name}}\nmode: {{.Mode}}\nreplicas: {{.Replicas}}\nimage: {{.Image}}\n\
           ports: {{.Ports}}\n",
 };
 
+/// The table if a service has hostnames. They come last, so that the other columns keep their positions.
+const WITH_HOSTNAMES: Listing = Listing {
+    table: "{{.ID}}\t{{.Name}}\t{{.Mode}}\t{{.Replicas}}\t{{.Image}}\t{{.Ports}}\t{{.Hostnames}}",
+    ..LISTING
+};
+
 impl Ls {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         check(&self.options)?;
-        let response = cx.client().await?.services(&[]).await?;
-        print(cx, response, self.options)
+        let mut client = cx.client().await?;
+        let response = client.services(&[]).await?;
+        print(cx, &mut client, response, self.options).await
     }
 }
 
@@ -43,13 +52,24 @@ pub fn check(options: &Options) -> Result<()> {
 }
 
 /// Prints a list of services.
-pub fn print(cx: &mut Context, response: pb::ListServicesResponse, mut options: Options) -> Result<()> {
+pub async fn print(
+    cx: &mut Context,
+    client: &mut Client,
+    response: pb::ListServicesResponse,
+    mut options: Options,
+) -> Result<()> {
+    let routes = label_routes(client, &response.services).await;
     let services = checked(response.services)?;
     options.age = cx.age();
-    cx.print(&render(&services, &response.statuses, &options)?)
+    cx.print(&render(&services, &response.statuses, &routes, &options)?)
 }
 
-fn render(services: &[Service], statuses: &[pb::ServiceStatus], options: &Options) -> Result<String> {
+fn render(
+    services: &[Service],
+    statuses: &[pb::ServiceStatus],
+    routes: &[pb::RouteStatus],
+    options: &Options,
+) -> Result<String> {
     let filters = &options.filters;
     let statuses = statuses.iter().copied().map(Some).chain(std::iter::repeat(None));
     let mut matching: Vec<(&Service, Option<pb::ServiceStatus>)> = services.iter().zip(statuses).collect();
@@ -61,14 +81,18 @@ fn render(services: &[Service], statuses: &[pb::ServiceStatus], options: &Option
             && filter::labels(filters, "label", &service.spec.labels)
     });
     matching.sort_by(|(a, _), (b, _)| crate::output::order::natural(&a.spec.name, &b.spec.name));
-    let rows: Vec<Struct> = matching.iter().map(|(service, status)| row(service, status.as_ref())).collect();
-    LISTING.print(&rows, "ID", options)
+    let rows: Vec<Struct> =
+        matching.iter().map(|(service, status)| row(service, status.as_ref(), routes)).collect();
+    let has_hostnames = matching.iter().any(|(service, _)| !hostnames(service, routes).is_empty());
+    let listing = if has_hostnames { WITH_HOSTNAMES } else { LISTING };
+    listing.print(&rows, "ID", options)
 }
 
-fn row(service: &Service, status: Option<&pb::ServiceStatus>) -> Struct {
+fn row(service: &Service, status: Option<&pb::ServiceStatus>, routes: &[pb::RouteStatus]) -> Struct {
     let image = service.spec.task.containers.first().map(|container| container.image.as_str());
     let replicas = replicas(service, status);
     Struct::new("service")
+        .with("Hostnames", hostnames(service, routes))
         .with("ID", service.id.to_string())
         .with("Image", without_digest(image.unwrap_or_default()))
         .with("Mode", service.spec.mode.name())
@@ -121,7 +145,7 @@ mod tests {
     fn printed(options: &Options) -> String {
         let services = [samples::service("web"), samples::service("api")];
         let status = |running| pb::ServiceStatus { running, desired: 3, ..Default::default() };
-        render(&services, &[status(3), status(1)], options).expect("it renders")
+        render(&services, &[status(3), status(1)], &[], options).expect("it renders")
     }
 
     #[test]
@@ -135,6 +159,22 @@ mod tests {
     }
 
     #[test]
+    fn each_hostname_is_listed_once_in_a_last_column() {
+        let mut services = ["api", "db", "web"].map(samples::service);
+        let native = ["https://b.test", "b.test/api=8080", "*.a.test"];
+        services[2].spec.endpoint.http = native.map(|route| route.parse().expect(route)).into();
+        let labeled =
+            pb::RouteStatus { service: "api".into(), address: "c.test/v1".into(), ..Default::default() };
+        expect![[r"
+            ID              NAME      MODE         REPLICAS   IMAGE           PORTS            HOSTNAMES
+            000000000000c   api       replicated   0/3        rswarm/demo:1   *:8080->80/tcp   c.test
+            000000000000c   db        replicated   0/3        rswarm/demo:1   *:8080->80/tcp
+            000000000000c   web       replicated   0/3        rswarm/demo:1   *:8080->80/tcp   *.a.test,b.test
+        "]]
+        .assert_eq(&render(&services, &[], &[labeled], &Options::default()).expect("it renders"));
+    }
+
+    #[test]
     fn rows_are_json_too() {
         let options = Options {
             format: Some("json".into()),
@@ -143,8 +183,8 @@ mod tests {
         };
         assert_eq!(
             printed(&options),
-            "{\"ID\":\"000000000000c\",\"Image\":\"rswarm/demo:1\",\"Mode\":\"replicated\",\"Name\":\"web\",\
-             \"Ports\":\"*:8080->80/tcp\",\"Replicas\":\"3/3\"}\n"
+            "{\"Hostnames\":\"\",\"ID\":\"000000000000c\",\"Image\":\"rswarm/demo:1\",\"Mode\":\"replicated\",\
+             \"Name\":\"web\",\"Ports\":\"*:8080->80/tcp\",\"Replicas\":\"3/3\"}\n"
         );
     }
 
@@ -164,7 +204,7 @@ mod tests {
             ..Options::default()
         };
         let printed = |options: &Options| {
-            render(&[job.clone(), agent.clone()], &statuses, options).expect("it renders")
+            render(&[job.clone(), agent.clone()], &statuses, &[], options).expect("it renders")
         };
         assert_eq!(printed(&format(None)), "agent global 3/3\npack replicated-job 2/2 (3/10 completed)\n");
         assert_eq!(printed(&format(Some("mode=global"))), "agent global 3/3\n");
@@ -174,10 +214,10 @@ mod tests {
     fn an_unknown_column_is_refused_with_a_list_of_the_known_ones() {
         let options = Options { format: Some("{{.Nmae}}".into()), ..Options::default() };
         let error =
-            render(&[samples::service("web")], &[], &options).expect_err("it is misspelt").to_string();
+            render(&[samples::service("web")], &[], &[], &options).expect_err("it is misspelt").to_string();
         expect![[r#"
             template parsing error: template: :1:2: executing "" at <.Nmae>: can't evaluate field Nmae in type service
-              available columns: ID, Name, Mode, Replicas, Image, Ports"#]]
+              available columns: ID, Name, Mode, Replicas, Image, Ports, Hostnames"#]]
         .assert_eq(&error);
     }
 }

@@ -10,6 +10,7 @@ pub mod endpoint_flags;
 pub mod env_file;
 pub mod flags;
 pub mod health;
+pub mod hostnames;
 pub mod http_flags;
 pub mod inspect;
 pub mod logs;

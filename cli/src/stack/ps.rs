@@ -53,7 +53,7 @@ impl Services {
         let mut client = cx.client().await?;
         let services = services(&mut client, &self.stack).await?;
         let response = client.services(&services).await?;
-        ls::print(cx, response, self.options)
+        ls::print(cx, &mut client, response, self.options).await
     }
 }
 

@@ -17,6 +17,7 @@ pub use node::Node;
 pub use service::{Service, Update};
 pub use task::Task;
 
+use crate::service::hostnames::label_routes;
 use crate::{Failure, pb};
 use known::ChangedServices;
 use rswarm_client::{Ages, Client, checked, one};
@@ -37,6 +38,8 @@ pub struct Responses {
     pub status: pb::StatusResponse,
     /// All services.
     pub services: pb::ListServicesResponse,
+    /// The routes from the services' Traefik labels.
+    pub routes: Vec<pb::RouteStatus>,
     /// All tasks.
     pub tasks: pb::ListTasksResponse,
     /// The time since this state was last confirmed as current.
@@ -73,10 +76,11 @@ impl Responses {
         }
         let brief = pb::ListServicesRequest { previous_max: Some(0), ..Default::default() };
         let services = client.control.list_services(brief).await?.into_inner();
+        let routes = label_routes(client, &services.services).await;
         let tasks = cache.refresh(client, changed).await?;
         let age = *ages.lock().unwrap_or_else(PoisonError::into_inner);
         let unconfirmed = age.and_then(|age| age.staleness).unwrap_or_default();
-        Ok(Self { status, services, tasks, unconfirmed })
+        Ok(Self { status, services, routes, tasks, unconfirmed })
     }
 }
 
@@ -167,7 +171,7 @@ impl Snapshot {
     /// # Errors
     /// If the daemon has another version and its responses cannot be decoded.
     pub fn new(responses: Responses) -> rswarm_client::Result<Self> {
-        let Responses { status, services, tasks, unconfirmed } = responses;
+        let Responses { status, services, routes, tasks, unconfirmed } = responses;
         let (problems, count) = problems(&status);
         let nodes: Vec<model::Node> = checked(status.nodes.clone())?;
         let of_services: Vec<model::Service> = checked(services.services)?;
@@ -183,7 +187,7 @@ impl Snapshot {
         let service_views = of_services.iter().zip(statuses).map(|(service, status)| {
             let id = service.id.to_string();
             let is_impaired = impaired.contains(&id);
-            (id, Service::new(service, status, is_impaired))
+            (id, Service::new(service, status, &routes, is_impaired))
         });
         let reserved = node::reserved(&of_tasks);
         let node_views = nodes.iter().map(|node| {

@@ -1,6 +1,7 @@
 //! Services in a snapshot.
 
 use super::DisplayStatus;
+use crate::service::hostnames::hostnames;
 use crate::service::ls::{ports, without_digest};
 use rswarm_control::model::{self, PortMode, UpdateState};
 use rswarm_formats::named::Named as _;
@@ -31,6 +32,8 @@ pub struct Service {
     pub total: u32,
     /// The ports that it publishes on every node: `*:8080->80/tcp`.
     pub ports: String,
+    /// The hosts of its HTTP routes: `a.test,b.test`.
+    pub hostnames: String,
     /// The revision number of its spec, as used by rollbacks.
     pub revision: u64,
     /// The last update, if there was one.
@@ -57,7 +60,12 @@ pub struct Update {
 
 impl Service {
     /// `is_impaired` says whether the service has a listed problem.
-    pub(super) fn new(service: &model::Service, status: pb::ServiceStatus, is_impaired: bool) -> Self {
+    pub(super) fn new(
+        service: &model::Service,
+        status: pb::ServiceStatus,
+        label_routes: &[pb::RouteStatus],
+        is_impaired: bool,
+    ) -> Self {
         let pb::ServiceStatus { running, desired, completed, total } = status;
         // The daemon counts the slots of each service.
         let (completed, total) = if service.spec.mode.is_job() { (completed, total) } else { (0, 0) };
@@ -89,6 +97,7 @@ impl Service {
             completed,
             total,
             ports: ports(service, PortMode::Ingress),
+            hostnames: hostnames(service, label_routes),
             revision: service.revision,
             update,
         }

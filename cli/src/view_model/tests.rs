@@ -19,6 +19,11 @@ fn answers(tasks: &[TaskModel]) -> Responses {
             services: vec![(&samples::service("web")).into()],
             statuses: vec![status],
         },
+        routes: vec![pb::RouteStatus {
+            service: "web".into(),
+            address: "a.test/api".into(),
+            ..Default::default()
+        }],
         tasks: pb::ListTasksResponse { tasks: tasks.iter().map(Into::into).collect(), ..Default::default() },
         unconfirmed: Duration::ZERO,
     }
@@ -30,6 +35,12 @@ fn picture(answers: Responses) -> Snapshot {
 
 fn running(id: u64, slot: u32, node: u64) -> TaskModel {
     samples::task(id, slot, Some(node), Desired::Running, Observed::Running)
+}
+
+#[test]
+fn a_service_has_the_hostnames_of_its_routes() {
+    let services = picture(answers(&[])).services;
+    assert_eq!(Vec::from_iter(services.values().map(|service| service.hostnames.as_str())), ["a.test"]);
 }
 
 #[test]
@@ -69,7 +80,7 @@ fn only_the_last_failure_of_a_slot_is_kept() {
 #[test]
 fn a_task_that_was_killed_for_its_memory_names_its_limit() {
     let mut killed = samples::task(1, 1, Some(1), Desired::Shutdown, Observed::Failed);
-    killed.status.error = rswarm_control::worker::OUT_OF_MEMORY.into();
+    killed.status.error = "killed by the kernel: out of memory".into();
     let mut spec = (*killed.spec).clone();
     spec.resources.limits.memory_bytes = 128 << 20;
     killed.spec = spec.into();

@@ -43,13 +43,14 @@ function problems() {
 function services(later) {
   const all = [...board.service];
   if (!all.length) return h('p', {}, 'There are no services yet. ', h('code', {}, 'rswarm service create --name web -p 8080:80 nginx'));
-  const { items, find, more } = part('services', all, later, ([, one]) => `${one.name} ${one.image} ${one.stack}`,
+  const { items, find, more } = part('services', all, later, ([, one]) => `${one.name} ${one.image} ${one.stack} ${one.hostnames}`,
     ([, a], [, b]) => rank(a) - rank(b) || byName(a.name, b.name));
-  return [find, table(['Service', 'Tasks', 'Image', 'Ports', 'Update', 'Logs'], items.map(([id, one]) => h('tr', { key: id },
+  return [find, table(['Service', 'Tasks', 'Image', 'Ports', 'Hostnames', 'Update', 'Logs'], items.map(([id, one]) => h('tr', { key: id },
     h('td', {}, mood(one.mood, link(`service/${id}`, one.name))),
     h('td', {}, one.total ? `${one.completed} of ${one.total} completed` : `${one.running} of ${one.desired}`),
     h('td', {}, one.image),
     h('td', {}, one.ports),
+    h('td', {}, one.hostnames.replaceAll(',', ', ')),
     h('td', {}, one.update?.is_open ? one.update.state.replaceAll('_', ' ') : ''),
     h('td', {}, link(`logs/${id}`, 'Logs'))))), more];
 }

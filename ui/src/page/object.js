@@ -116,7 +116,7 @@ export function service(id, later) {
     title: one.name,
     content: [
       h('h1', {}, mood(one.mood, one.name)),
-      h('p', {}, [runs, one.image, one.ports, one.stack && `stack ${one.stack}`, `revision ${one.revision}`].filter(Boolean).join(' · ')),
+      h('p', {}, [runs, one.image, one.ports, one.hostnames.replaceAll(',', ', '), one.stack && `stack ${one.stack}`, `revision ${one.revision}`].filter(Boolean).join(' · ')),
       h('p', {}, link(`logs/${id}`, 'Logs of all tasks')),
       why(reason, id),
       update(one, board.of.get(id)),

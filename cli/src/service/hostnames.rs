@@ -1,0 +1,31 @@
+//! The hostnames of services, for `service ls` and the web UI.
+
+use crate::{Client, pb};
+use rswarm_control::model::Service;
+use rswarm_routes::labels::has_any;
+use std::collections::BTreeSet;
+
+/// The routes from Traefik labels. They depend on the cluster's settings, so only a manager can derive them.
+pub async fn label_routes(client: &mut Client, services: &[pb::Service]) -> Vec<pb::RouteStatus> {
+    let has_labels = |spec: &pb::ServiceSpec| {
+        let mut containers = spec.task.iter().flat_map(|task| &task.containers);
+        has_any(&spec.labels) || containers.any(|container| has_any(&container.labels))
+    };
+    if !services.iter().filter_map(|service| service.spec.as_ref()).any(has_labels) {
+        return Vec::new();
+    }
+    // Managers of the first release cannot list routes, and their services must still be listed.
+    let Ok(listed) = client.control.list_routes(pb::ListRoutesRequest::default()).await else {
+        return Vec::new();
+    };
+    listed.into_inner().routes.into_iter().filter(|route| route.from_labels).collect()
+}
+
+/// The hosts of a service's native routes and of its routes among `label_routes`: `*.a.test,b.test`.
+pub fn hostnames(service: &Service, label_routes: &[pb::RouteStatus]) -> String {
+    let native = service.spec.endpoint.http.iter().map(|route| route.place());
+    let labeled = label_routes.iter().filter(|route| route.service == service.spec.name);
+    let addresses = native.chain(labeled.map(|route| route.address.as_str()));
+    let hosts: BTreeSet<&str> = addresses.filter_map(|address| address.split('/').next()).collect();
+    Vec::from_iter(hosts).join(",")
+}
