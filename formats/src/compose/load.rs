@@ -161,6 +161,14 @@ impl<'a> Loader<'a> {
                 return None;
             }
         };
+        // Checked before interpolation, which would report errors in a manifest's shell scripts.
+        let manifest = |tree: &Node| tree.get("apiVersion").and(tree.get("kind")).cloned();
+        if let Some(kind) = documents.iter().find_map(manifest) {
+            let text = "this is a Kubernetes manifest, not a Compose file; see docs/from-kubernetes.md in the rswarm \
+                        manual for how to translate it";
+            self.reject(&kind.at, &["kind"], text.to_owned());
+            return None;
+        }
         for tree in &mut documents {
             if self.resolves {
                 self.interpolate(tree, &mut Vec::new(), &scope.variables);

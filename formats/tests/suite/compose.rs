@@ -754,3 +754,14 @@ fn names() -> Vec<String> {
 fn the_empty_profile_is_active_without_any_other() {
     assert!(with("profiles: ['', postgresql]").services.contains_key("shop_web"));
 }
+
+#[test]
+fn a_kubernetes_manifest_gets_one_error_that_identifies_it() {
+    let manifest = "apiVersion: apps/v1\nkind: Deployment\nspec: {command: 'echo ${'}\n";
+    for text in [manifest.to_owned(), format!("{manifest}---\n{manifest}---\n")] {
+        let errors = diagnostics(&declared(&text), Outcome::Rejected);
+        assert_eq!(errors.len(), 1, "{errors:?}");
+        assert!(errors[0].starts_with("compose.yaml:2: kind: this is a Kubernetes manifest"), "{errors:?}");
+        assert!(errors[0].contains("docs/from-kubernetes.md"), "{errors:?}");
+    }
+}
