@@ -60,7 +60,7 @@ pub const EXAMPLES: &[(&str, &[&str])] = &[
     ("doctor", &["rswarm doctor", "rswarm doctor --bundle support.tar.gz"]),
     ("down", &["rswarm down", "rswarm down --volumes -p shop"]),
     ("events", &["rswarm events --since 10m", "rswarm events -f --filter service=web --format json"]),
-    ("exec", &["rswarm exec -it web.1 sh", "rswarm exec web.1 cat /etc/hosts"]),
+    ("exec", &["rswarm exec -it web.1 sh", "rswarm exec web cat /etc/hosts"]),
     ("http enable", &["rswarm http enable --acme-email ann@example.com"]),
     ("http import", &["rswarm http import acme.json"]),
     ("http ls", &["rswarm http ls --filter service=web"]),

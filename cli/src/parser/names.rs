@@ -1,9 +1,9 @@
-//! Aliases for Docker commands that are named differently here: `docker images` is `rswarm image ls`.
+//! Aliases for commands that Docker or kubectl name differently: `docker images` is `rswarm image ls`.
 
 use clap::{Arg, Command};
 use std::ffi::OsString;
 
-/// Docker's names, and ours. Docker's containers are this node's tasks.
+/// Each alias, and the words that replace it. Docker's containers are this node's tasks.
 pub const NAMES: &[(&str, &str)] = &[
     ("compose config", "stack config"),
     ("compose down", "down"),
@@ -25,15 +25,28 @@ pub const NAMES: &[(&str, &str)] = &[
     ("container stop", "stop"),
     ("container top", "top"),
     ("container unpause", "unpause"),
+    ("cordon", "node update --availability pause"),
+    ("demote", "node demote"),
     ("deploy", "stack deploy"),
+    ("drain", "node update --availability drain"),
     ("history", "image history"),
     ("images", "image ls"),
     ("info", "status"),
     ("load", "image load"),
+    ("node cordon", "node update --availability pause"),
+    ("node drain", "node update --availability drain"),
+    ("node uncordon", "node update --availability active"),
+    ("nodes", "node ls"),
+    ("promote", "node promote"),
     ("pull", "image pull"),
     ("push", "image push"),
     ("rmi", "image rm"),
     ("save", "image save"),
+    ("scale", "service scale"),
+    ("service exec", "exec"),
+    ("service restart", "service update --force"),
+    ("service why", "why"),
+    ("services", "service ls"),
     ("swarm ca", "ca"),
     ("swarm init", "init"),
     ("swarm join", "join"),
@@ -43,6 +56,7 @@ pub const NAMES: &[(&str, &str)] = &[
     ("system events", "events"),
     ("system info", "status"),
     ("tag", "image tag"),
+    ("uncordon", "node update --availability active"),
 ];
 
 /// The options with a value that `docker compose` accepts before its subcommand.
@@ -73,7 +87,7 @@ fn move_compose_options(args: &mut [OsString], compose: usize) {
     }
 }
 
-/// Translates Docker's command names to ours. `help` becomes `--help`, which every command has.
+/// Expands an alias. `help` becomes `--help`, which every command has.
 pub fn translated(root: &Command, mut args: Vec<OsString>) -> Vec<OsString> {
     if args.len() == 2 && args[1] == "-v" {
         args[1] = "--version".into();
@@ -131,7 +145,7 @@ mod tests {
     fn dockers_names_lead_to_commands_here() {
         let root = Program::command();
         let known = |path: &str| {
-            let mut names = path.split(' ');
+            let mut names = path.split(' ').take_while(|word| !word.starts_with('-'));
             names.try_fold(&root, |command, name| command.find_subcommand(name)).is_some()
         };
         for (dockers, ours) in NAMES {
@@ -158,6 +172,12 @@ mod tests {
             ("rswarm compose -f a logs -f", "rswarm compose -f a logs -f"),
             ("rswarm compose -f a", "rswarm compose -f a"),
             ("rswarm deploy -c a b", "rswarm stack deploy -c a b"),
+            ("rswarm scale -d web=3", "rswarm service scale -d web=3"),
+            ("rswarm node drain n2", "rswarm node update --availability drain n2"),
+            ("rswarm cordon n2", "rswarm node update --availability pause n2"),
+            ("rswarm node uncordon n2", "rswarm node update --availability active n2"),
+            ("rswarm node rm drain", "rswarm node rm drain"),
+            ("rswarm service restart web", "rswarm service update --force web"),
             ("rswarm -v", "rswarm --version"),
             ("rswarm", "rswarm"),
         ] {

@@ -3,11 +3,13 @@
 use super::project::no_such_service;
 use super::ps::summary;
 use super::source::{FileOptions, Source};
-use crate::{Client, Failure, pb};
+use crate::local_tasks::running_task;
+use crate::{Client, Context, Failure, pb};
 use anyhow::Result;
 use rswarm_client::checked;
 use rswarm_control::model::{Observed, Task};
 use rswarm_formats::compose::service_name;
+use std::io::Write as _;
 
 /// The full name for `text`: a service of this directory's project or one of its slots, unless a service has
 /// exactly that name.
@@ -18,15 +20,17 @@ pub async fn expand(client: &mut Client, text: &str) -> String {
     }
 }
 
-/// As [`expand`], but a service of the project stands for its first running task.
-pub async fn expand_to_task(client: &mut Client, text: &str) -> Result<String> {
-    match in_project(text) {
-        Some((key, _)) if key == text => {
-            let service = expand(client, text).await;
-            first_running(client, &service).await
-        }
-        _ => Ok(expand(client, text).await),
+/// As [`expand`], but a service stands for its first running task, which is named on standard error.
+pub async fn expand_to_task(cx: &mut Context, client: &mut Client, text: &str) -> Result<String> {
+    let name = expand(client, text).await;
+    // Service names have no dots. Local tasks are checked first, because they are reachable without a leader.
+    let is_task = name.contains('.') || running_task(client, &name).await.as_ref() == Some(&name);
+    if is_task || name == text && !is_service(client, &name).await {
+        return Ok(name);
     }
+    let task = first_running(client, &name).await?;
+    writeln!(cx.err, "Using task {task} of service `{name}`.")?;
+    Ok(task)
 }
 
 /// The name of a service's first running task.

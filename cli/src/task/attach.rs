@@ -3,6 +3,7 @@
 use super::exec::{Raw, resize, window};
 use super::input::{Credit, feed};
 use super::{enter, input, show};
+use crate::stack::short_names::expand_to_task;
 use crate::{Context, Ended, Exit, IntoMessage, pb};
 use anyhow::{Context as _, Result, bail};
 use rswarm_proto::v1::enter_input::What as Input;
@@ -41,7 +42,7 @@ pub struct Attach {
     /// Key sequence for detaching from the task (requires a terminal on standard input)
     #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q")]
     detach_keys: Keys,
-    /// Task name (such as `web.1`), ID or ID prefix
+    /// Task name (such as `web.1`), ID or ID prefix, or a service to use its first running task
     task: String,
 }
 
@@ -112,7 +113,9 @@ impl Attach {
     }
 
     /// Prints the task's output until it exits, and exits with the same code.
-    pub async fn run(self, cx: &mut Context) -> Result<()> {
+    pub async fn run(mut self, cx: &mut Context) -> Result<()> {
+        let mut client = cx.client().await?;
+        self.task = expand_to_task(cx, &mut client, &self.task).await?;
         self.listen(cx).await.map(drop)
     }
 

@@ -23,7 +23,7 @@ pub struct Exec {
     options: ExecOptions,
     #[command(flatten)]
     streams: Streams,
-    /// Task name (such as `web.1`), ID, ID prefix, or a service of this directory's project
+    /// Task name (such as `web.1`), ID or ID prefix, or a service to use its first running task
     task: String,
     /// Command and its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
@@ -64,7 +64,7 @@ pub struct Streams {
 impl Exec {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        let task = short_names::expand_to_task(&mut client, &self.task).await?;
+        let task = short_names::expand_to_task(cx, &mut client, &self.task).await?;
         self.options.run(cx, &mut client, &task, self.command, self.streams).await
     }
 }

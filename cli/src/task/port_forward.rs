@@ -1,6 +1,7 @@
 //! `rswarm port-forward web.1 8080:80`
 
 use super::{enter, input};
+use crate::stack::short_names::expand_to_task;
 use crate::{Client, Context, IntoMessage, pb};
 use anyhow::{Context as _, Result, bail};
 use rswarm_proto::v1::enter_input::What as Input;
@@ -22,7 +23,7 @@ pub struct PortForward {
     /// Address to listen on
     #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
     address: IpAddr,
-    /// Task name (such as `web.1`), ID or ID prefix
+    /// Task name (such as `web.1`), ID or ID prefix, or a service to use its first running task
     task: String,
     /// Local and task port; a local port of 0 picks a free one, and a single number is used for both
     #[arg(required = true, value_name = "[LOCAL:]REMOTE")]
@@ -52,14 +53,15 @@ impl PortForward {
     /// Runs until interrupted.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
+        let task = expand_to_task(cx, &mut client, &self.task).await?;
         // Check that the task exists, so that an error appears immediately and not on the first connection.
-        super::ask(&mut client, &self.task, pb::task_action_request::What::Top).await?;
+        super::ask(&mut client, &task, pb::task_action_request::What::Top).await?;
         let (problem, mut problems) = mpsc::channel::<String>(16);
         for Ports { local, remote } in self.ports {
             let listener = TcpListener::bind((self.address, local)).await;
             let listener = listener.with_context(|| format!("cannot listen on {}:{local}", self.address))?;
             writeln!(cx.out, "Forwarding from {} -> {remote}", listener.local_addr()?)?;
-            tokio::spawn(listen(listener, client.clone(), self.task.clone(), remote, problem.clone()));
+            tokio::spawn(listen(listener, client.clone(), task.clone(), remote, problem.clone()));
         }
         cx.out.flush()?;
         while let Some(problem) = problems.recv().await {

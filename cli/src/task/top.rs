@@ -3,23 +3,37 @@
 use super::ask;
 use crate::output::table;
 use crate::output::units::{now_ms, rfc3339};
-use crate::{Context, pb};
+use crate::stack::short_names::expand_to_task;
+use crate::{Context, Failure, pb};
 use anyhow::Result;
 use rswarm_proto::v1::task_action_request::What;
 
 /// List the processes of a running task
 #[derive(Debug, clap::Args)]
 pub struct Top {
-    /// Task name (such as `web.1`), ID or ID prefix
+    /// Task name (such as `web.1`), ID or ID prefix, or a service to use its first running task
     task: String,
 }
 
 impl Top {
     /// Runs the command. PIDs are those on the task's node.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let response = ask(&mut cx.client().await?, &self.task, What::Top).await?;
+        let mut client = cx.client().await?;
+        let task = expand_to_task(cx, &mut client, &self.task).await?;
+        let response =
+            ask(&mut client, &task, What::Top).await.map_err(|error| with_kubectl_tip(error, &task))?;
         cx.print(&render(&response.processes, now_ms()))
     }
+}
+
+/// `kubectl top` takes a kind of object. Those words are valid names here, so the tip follows a failed lookup.
+fn with_kubectl_tip(error: anyhow::Error, task: &str) -> anyhow::Error {
+    let tip = match task {
+        "node" | "nodes" => "`rswarm node ls --usage` shows the resource usage of nodes",
+        "pod" | "pods" => "`rswarm stats` shows the resource usage of tasks",
+        _ => return error,
+    };
+    Failure::failed(error.root_cause().to_string()).help(tip).into()
 }
 
 fn render(processes: &[pb::TaskProcess], now_ms: u64) -> String {

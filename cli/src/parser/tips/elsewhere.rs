@@ -1,5 +1,5 @@
-//! Suggestions for commands that exist under another name or group: `service delete` is `service rm`, and `scale` is
-//! `service scale`.
+//! Suggestions for commands that exist under another name or group: `service delete` is `service rm`, and `rebalance`
+//! is `service rebalance`.
 
 use super::NEVER_SUGGESTED;
 use clap::Command;
@@ -40,13 +40,13 @@ pub fn reversed(root: &Command, unknown: &str, next: &str) -> Option<String> {
     Some(format!("did you mean `{} {}`?", group.get_name(), known(group, command)?.get_name()))
 }
 
-/// Suggests a top-level command: `exec` for `service exec`.
+/// Suggests a top-level command: `top` for `service top`.
 pub fn top_level(root: &Command, path: &str, unknown: &str) -> Option<String> {
     let command = known(root, unknown).filter(|command| !NEVER_SUGGESTED.contains(&command.get_name()))?;
     Some(format!("use `rswarm {}`, without `{path}`", command.get_name()))
 }
 
-/// Suggests subcommands of groups: `service scale` for `scale`.
+/// Suggests subcommands of groups: `service rebalance` for `rebalance`.
 pub fn in_groups(root: &Command, unknown: &str) -> Option<String> {
     // Lab commands act on simulated machines, so they are never suggested.
     let groups = root.get_subcommands().filter(|group| !group.is_hide_set() && group.get_name() != "lab");

@@ -12,6 +12,7 @@ use std::error::Error as _;
 use std::ffi::OsString;
 
 const COMMANDS: &str = include_str!("commands.txt");
+const KUBECTL: &str = include_str!("kubectl.txt");
 const OPTIONS: &str = include_str!("options.txt");
 const CONFLICTS: &str = include_str!("conflicts.txt");
 
@@ -20,6 +21,7 @@ const NEVER_SUGGESTED: [&str; 6] = ["down", "drill", "leave", "rejoin", "restore
 
 /// Replaces clap's tips with ours.
 pub fn replace(mut error: Error, root: &Command, args: &[OsString]) -> Error {
+    // Value parsers may pass on the standard library's error as text.
     if error.source().is_some_and(|cause| cause.to_string().contains("invalid digit")) {
         let tip = "expected an integer, such as 3";
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
@@ -75,7 +77,9 @@ fn of_command(
     let next = next.map(|word| word.to_string_lossy()).unwrap_or_default();
     let tip = |group: &str, word: &str| listed(COMMANDS, group, word);
     if path.is_empty() {
-        let tip = elsewhere::reversed(root, unknown, &next)
+        // kubectl also accepts `pod/NAME` for `pod NAME`.
+        let tip = listed(KUBECTL, unknown, next.split('/').next().unwrap_or_default())
+            .or_else(|| elsewhere::reversed(root, unknown, &next))
             .or_else(|| GROUPS.contains(&unknown).then(|| tip("", &next)).flatten())
             .or_else(|| tip("", unknown))
             .or_else(|| tip("", elsewhere::canonical(unknown)));
@@ -190,7 +194,6 @@ mod tests {
             "rswarm service stop web",
             "rswarm secret create --driver vault key",
             "rswarm compose pull",
-            "rswarm service restart web",
             "rswarm network prune",
             "rswarm servise ls",
             "rswarm leav",
@@ -211,8 +214,6 @@ mod tests {
                 plugins are not supported; `rswarm secret create NAME FILE` stores a file
             rswarm compose pull
                 `rswarm up` looks for newer images, and nodes pull them
-            rswarm service restart web
-                `rswarm restart SERVICE` replaces the tasks of a service, one by one
             rswarm network prune
                 `rswarm network rm NETWORK` removes a network, unless a service has joined it
             rswarm servise ls
@@ -249,9 +250,9 @@ mod tests {
             ("rswarm get nodes", "did you mean `node ls`"),
             ("rswarm describe node n1", "did you mean `node inspect`"),
             ("rswarm tasks", "did you mean `ps`"),
-            ("rswarm scale web=3", "did you mean `service scale`"),
+            ("rswarm rebalance web", "did you mean `service rebalance`"),
             ("rswarm rollback web", "did you mean `service rollback` or `stack rollback`"),
-            ("rswarm service exec web sh", "use `rswarm exec`, without `service`"),
+            ("rswarm service top web", "use `rswarm top`, without `service`"),
             ("rswarm node add n2", "`rswarm join-token worker` prints"),
             ("rswarm stack show shop", "`rswarm stack services STACK`"),
             ("rswarm context use default", "contexts belong to the Docker CLI"),
@@ -264,6 +265,26 @@ mod tests {
         let (lists, updates) = (tip("rswarm ls"), tip("rswarm edit web"));
         assert!(lists.contains("`service ls`") && lists.contains("`node ls`"), "{lists}");
         assert!(updates.contains("`service update`") && !updates.contains("`update`"), "{updates}");
+    }
+
+    #[test]
+    fn kubectl_habits_get_a_tip_with_the_equivalent() {
+        for (line, expected) in [
+            ("rswarm get pods -o wide", "`rswarm service ps SERVICE`"),
+            ("rswarm get deployments", "`rswarm service ls`"),
+            ("rswarm describe pods web.1", "`rswarm why TASK`"),
+            ("rswarm describe pod/web.1", "`rswarm why TASK`"),
+            ("rswarm cluster-info", "`rswarm status`"),
+            ("rswarm rollout status deploy/web", "`rswarm service ps SERVICE`"),
+            ("rswarm rollout undo deploy/web", "`rswarm service rollback SERVICE`"),
+            ("rswarm service ls -o json", "`--format json`"),
+            ("rswarm service ps -w web", "`rswarm dashboard`"),
+            ("rswarm logs --previous web", "`rswarm logs TASK_ID`"),
+            ("rswarm scale --replicas=3 web", "`rswarm service scale SERVICE=3`"),
+            ("rswarm service create --schedule @daily alpine", "systemd timer"),
+        ] {
+            assert!(tip(line).contains(expected), "{line}: {}", tip(line));
+        }
     }
 
     #[test]
@@ -291,7 +312,7 @@ mod tests {
 
     #[test]
     fn every_command_in_a_tip_can_be_typed() {
-        let tables = [COMMANDS, OPTIONS, CONFLICTS];
+        let tables = [COMMANDS, KUBECTL, OPTIONS, CONFLICTS];
         let lines = tables.iter().flat_map(|table| table.lines()).filter(|line| !line.starts_with('#'));
         assert_eq!(tables.into_iter().flat_map(rows).count(), lines.count(), "a line is no row");
         for (_, _, tip) in tables.into_iter().flat_map(rows) {
