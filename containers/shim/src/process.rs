@@ -107,7 +107,10 @@ pub fn become_program_on_terminal(program: &Program<'_>, size: WindowSize, repor
 /// Executes the command; returns only on failure.
 pub fn become_program(program: &Program<'_>) -> Result<()> {
     let process = program.process;
-    let user = User::find(Path::new("/"), program.user, program.groups)?;
+    let mut user = User::find(Path::new("/"), program.user, program.groups)?;
+    if sys::maps_only_root() {
+        user.restrict_to_root(program.groups)?;
+    }
     take_stdio(program, &user)?;
     // SAFETY: calls on this process only, with plain integers.
     unsafe {
@@ -400,6 +403,23 @@ impl User {
         Ok(user)
     }
 
+    /// Rejects a user, or `added` groups, that cannot exist in a user namespace that maps only root. The groups that
+    /// an image lists for root, as Alpine does, are dropped: all files belong to root there.
+    fn restrict_to_root(&mut self, added: &[String]) -> Result<()> {
+        let (what, fix) = if (self.uid, self.gid) != (0, 0) {
+            (format!("as user {}:{}", self.uid, self.gid), "run the container as root with --user 0:0")
+        } else if !added.is_empty() {
+            (format!("with group {}", added.join(", ")), "remove the container's additional groups")
+        } else {
+            self.groups.clear();
+            return Ok(());
+        };
+        Err(Failure::setup(format!(
+            "cannot run {what}: only root exists on this node, as in any rootless lab; create the lab with sudo, \
+             or {fix}"
+        )))
+    }
+
     fn find_in(text: &str, passwd: &str, group: &str) -> Result<Self> {
         let (name, group_name) = match text.split_once(':') {
             Some((name, group)) => (name, Some(group).filter(|group| !group.is_empty())),
@@ -483,6 +503,17 @@ mod tests {
         assert_eq!(find("1000:1001"), (1000, 1001, vec![], "/".into()));
         assert_eq!(find("web:logs"), (33, 40, vec![], "/var/www".into()));
         assert_eq!(find(":logs"), (0, 40, vec![], "/root".into()));
+    }
+
+    #[test]
+    fn where_only_root_exists_its_image_groups_are_dropped_and_other_users_are_rejected() {
+        let restrict = |text, added: &[String]| {
+            let mut user = User::find_in(text, PASSWD, "wheel:x:10:root\n").unwrap();
+            user.restrict_to_root(added).map(|()| user.groups).map_err(|failure| failure.message)
+        };
+        assert_eq!(restrict("root", &[]), Ok(vec![]));
+        assert!(restrict("web", &[]).unwrap_err().contains("as user 33:34: only root exists"));
+        assert!(restrict("root", &["wheel".into()]).unwrap_err().contains("with group wheel"));
     }
 
     #[test]

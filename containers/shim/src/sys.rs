@@ -53,6 +53,12 @@ pub fn check(result: impl Into<c_long>, what: impl fmt::Display) -> Result<c_lon
     if result < 0 { Err(Failure::errno(what)) } else { Ok(result) }
 }
 
+/// Whether this process is in a user namespace with root as its only user, like the nodes of a rootless lab.
+pub fn maps_only_root() -> bool {
+    let map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
+    matches!(map.split_whitespace().collect::<Vec<_>>()[..], ["0", _, "1"])
+}
+
 pub fn c_string(text: impl AsRef<[u8]>) -> Result<CString> {
     CString::new(text.as_ref()).map_err(|_| {
         Failure::setup(format!("{:?} contains a NUL byte", String::from_utf8_lossy(text.as_ref())))
