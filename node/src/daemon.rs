@@ -131,7 +131,7 @@ async fn export(endpoint: Option<OtlpEndpoint>, daemon: PathBuf) {
 }
 
 /// Checks a configuration file as a starting daemon does.
-fn validate_config(path: &Path) -> Result<()> {
+pub fn validate_config(path: &Path) -> Result<()> {
     let config = Config::new(Flags { config: path.into(), ..Flags::default() }, None)?;
     tls_port(&config)?;
     otlp(&config).map(drop)

@@ -72,7 +72,7 @@ fn main() -> ExitCode {
     match command {
         Command::WithDaemon(command) => run_with_daemon(command, context(socket)),
         Command::Ui(ui) => ui.run(context(socket)),
-        Command::Lab(lab) => run_without_daemon(|out| lab.run(validate_config, out)),
+        Command::Lab(lab) => run_without_daemon(|out| lab.run(daemon::validate_config, out)),
         Command::Drill(drill) => run_without_daemon(|out| drill.run(socket, out)),
         Command::Sim(sim) => run_without_daemon(|out| sim.run(out)),
         Command::Bench(bench) => run_without_daemon(|out| bench.run(out)),

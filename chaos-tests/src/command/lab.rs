@@ -1,5 +1,6 @@
 //! `rswarm lab …`: local clusters for failure testing.
 
+mod connect;
 mod inspect;
 mod link;
 mod machine;
@@ -14,7 +15,7 @@ use std::{
 };
 
 use crate::lab::{
-    self, Backend, Lab, Options, Power, Status,
+    self, Backend, Lab, NodeConfig, Options, Power, Status, ValidateConfig,
     rootless::{self, Intent},
 };
 use anyhow::{Context, Result, anyhow, bail};
@@ -33,6 +34,8 @@ pub struct Command {
 enum Verb {
     /// Start nodes and form a cluster
     Up(Up),
+    Ui(connect::Ui),
+    Env(connect::Env),
     /// List labs on this machine
     Ls {
         #[command(flatten)]
@@ -141,6 +144,15 @@ struct Up {
     /// Run the built-in demo service and wait until it responds
     #[arg(long)]
     demo: bool,
+    /// Give nodes and containers Internet access, for example to pull images
+    ///
+    /// A proxy on this machine relays TCP connections and DNS queries; ping and other UDP traffic do not pass. This
+    /// machine's routes and firewall are not changed. Not supported with --backend vm.
+    #[arg(long)]
+    internet: bool,
+    /// Configuration file (rswarm.toml) for every node
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
     /// Node backend: Linux namespaces, or QEMU virtual machines with their own kernels
     #[arg(long, value_enum, default_value_t = BackendKind::Namespaces)]
     backend: BackendKind,
@@ -216,15 +228,21 @@ enum Kind {
 
 impl Command {
     /// Runs the command. Blocks, so it must not be called from async code.
-    pub fn run(mut self, out: &mut impl Write) -> Result<ExitCode> {
+    pub fn run(mut self, validate: ValidateConfig, out: &mut impl Write) -> Result<ExitCode> {
         if let Verb::Load { file, name: name @ None } = &mut self.verb {
             *name = Some(lab::saved_name(file)?);
         }
+        let config = match &self.verb {
+            Verb::Up(Up { config: Some(path), .. }) => Some(NodeConfig::read(path, validate)?),
+            _ => None,
+        };
         if let Some(code) = rootless::enter_namespaces(self.verb.intent())? {
             return Ok(code);
         }
         match self.verb {
-            Verb::Up(up) => up.run(out)?,
+            Verb::Up(up) => up.run(config, out)?,
+            Verb::Ui(ui) => ui.run()?,
+            Verb::Env(env) => env.run(out)?,
             Verb::Ls { format } => list(format.format, out)?,
             Verb::Status { lab, format } => show(&lab.open()?.status()?, format.format, out)?,
             Verb::Exec { lab, node, command } => {
@@ -279,6 +297,7 @@ impl Verb {
             Self::Start(on) | Self::Reset(on) => Intent::Start(&on.lab.name),
             Self::Down(lab) => Intent::Down(&lab.name),
             Self::Load { name: Some(name), .. } => Intent::Up(name),
+            Self::Ui(_) | Self::Env(_) => Intent::Connect,
             _ => Intent::Use,
         }
     }
@@ -305,7 +324,7 @@ impl NodeArgs {
 }
 
 impl Up {
-    fn run(&self, out: &mut impl Write) -> Result<()> {
+    fn run(&self, config: Option<NodeConfig>, out: &mut impl Write) -> Result<()> {
         watch_for_interrupts()?;
         let start = Instant::now();
         let options = Options {
@@ -319,6 +338,8 @@ impl Up {
             backend: self.backend()?,
             services: self.enable.clone(),
             forms_cluster: !self.no_cluster,
+            internet: self.internet,
+            config,
             ..Options::new(own_program()?)
         };
         let use_color = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
@@ -400,22 +421,27 @@ impl Up {
                 text += &format!("  - {limitation}\n");
             }
         }
+        if !self.internet && self.backend == BackendKind::Namespaces {
+            text += "\nThis lab has no Internet access. To pull images, create it with --internet.\n";
+        }
         text += "\nNext:\n";
         let flag = self.lab.flag();
         let demo =
             if self.demo { "service ps web" } else { "service create --name web -p 8080:80 rswarm/demo" };
         let last = format!("n{}", self.nodes);
         for (command, description) in [
+            (format!("rswarm lab ui{flag}"), "open the web UI"),
+            (format!("eval \"$(rswarm lab env{flag})\""), "point rswarm and docker at the lab"),
             (
-                format!("exec{flag} n1 -- rswarm {demo}"),
+                format!("rswarm lab exec{flag} n1 -- rswarm {demo}"),
                 if self.demo { "see where tasks run" } else { "run a service" },
             ),
-            (format!("kill{flag} {last}"), "power a node off, and watch its tasks move"),
-            (format!("start{flag} {last}"), "power it back on"),
-            (format!("partition{flag} n1"), "isolate a node; `heal` reconnects it"),
-            (format!("down{flag}"), "remove everything"),
+            (format!("rswarm lab kill{flag} {last}"), "power a node off, and watch its tasks move"),
+            (format!("rswarm lab start{flag} {last}"), "power it back on"),
+            (format!("rswarm lab partition{flag} n1"), "isolate a node; `heal` reconnects it"),
+            (format!("rswarm lab down{flag}"), "remove everything"),
         ] {
-            text += &format!("  rswarm lab {command:<44} # {description}\n");
+            text += &format!("  {command:<55} # {description}\n");
         }
         text
     }
@@ -589,6 +615,8 @@ mod tests {
     fn every_verb_takes_a_name() {
         for line in [
             "status",
+            "ui --node n2 --port 9000",
+            "env --unset",
             "kill n1",
             "pause n1",
             "resume n1",

@@ -16,11 +16,11 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use rustix::process::Signal;
 
 use super::{
-    Lab, OPERATION_TIMEOUT, Options, Progress, connected, disks, links, machine,
+    Lab, OPERATION_TIMEOUT, Options, Progress, connected, disks, egress, links, machine,
     orders::{order, order_within, spawn, tail},
     process::Process,
     record::{self, NodeRecord, Record},
-    running, vm,
+    rootless, running, vm,
     wire::{self, Passing, Port},
 };
 
@@ -41,6 +41,7 @@ impl Lab {
             .with_context(|| format!("cannot find the binary {}", options.program.display()))?;
         let mut record = Record::new(&options.name, program, options.daemon_command.clone())?;
         record.backend = options.backend;
+        (record.internet, record.config) = (options.internet, options.config.clone());
         if record.backend.is_debian() {
             vm::debian::link_image(&self.directory, progress, interrupted)?;
         }
@@ -126,6 +127,10 @@ impl Lab {
         // A new boot reads its settings from the record.
         record.write(&self.directory)?;
         let (switch, subnet) = connected(record)?;
+        // A command in a rootless lab's namespaces cannot reach the host's network, so its parent does this.
+        if !rootless::is_reexecuted() {
+            egress::ensure(&self.directory, record)?;
+        }
         for some in names.chunks(BOOT_CONCURRENCY) {
             ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
             let program = &record.program;
@@ -167,6 +172,10 @@ impl Lab {
                 } else {
                     wire::plug(switch, init, &port, subnet)?;
                 }
+                if record.internet {
+                    wire::add_default_route(init, subnet)?;
+                }
+                self.link_sockets(&port.name, init)?;
                 let doing = if record.backend.is_vm() { "boots" } else { "up" };
                 progress(&port.name, &format!("{} {doing}", subnet.node(port.number)));
             }

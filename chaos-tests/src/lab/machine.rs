@@ -37,7 +37,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 
 use super::{
     cgroup::Groups,
-    disks, groups_of, links,
+    disks, egress, groups_of, links,
     process::Process,
     program,
     record::{Capacity, NodeRecord, Record},
@@ -51,6 +51,12 @@ pub(super) const ENTER: &str = "lab-enter";
 /// The socket of a node's daemon, inside the node.
 pub(super) const SOCKET: &str = "/run/rswarm/rswarm.sock";
 
+/// The socket of its Docker API, inside the node.
+pub(super) const DOCKER_SOCKET: &str = "/run/rswarm/docker.sock";
+
+/// The daemon's configuration file, inside the node, if the lab has one.
+const CONFIG: &str = "/run/lab/rswarm.toml";
+
 /// The control socket of a node's init process, inside the node.
 pub(super) const ORDERS: &str = "/run/lab/init.sock";
 
@@ -59,6 +65,9 @@ const CLOCK: &str = "RSWARM_LAB_CLOCK";
 
 /// The environment variable with the capacity that a daemon reports: nano-CPUs and bytes of memory.
 const CAPACITY: &str = "RSWARM_LAB_CAPACITY";
+
+/// The environment variable that tells a daemon whether its lab has Internet access, for hints in its errors.
+const INTERNET: &str = "RSWARM_LAB_INTERNET";
 
 /// The name of the clock's file, in a node's directory.
 pub(super) const CLOCK_FILE: &str = "clock";
@@ -92,6 +101,7 @@ pub fn dispatch() -> Option<ExitCode> {
         INIT => init(&arguments),
         SWITCH => switch(&arguments),
         ENTER => enter(&arguments),
+        egress::EGRESS => egress::run(&arguments),
         vm::agent::AGENT => vm::agent::serve(),
         vm::debian::guest::GUEST => vm::debian::guest::serve(),
         vm::debian::network::PRIVATE => vm::debian::network::hold(&arguments),
@@ -197,6 +207,8 @@ pub(super) struct Machine {
     /// The file with the clock offset. A VM node has its own clock instead.
     clock: Option<PathBuf>,
     capacity: Option<Capacity>,
+    /// Whether the lab has Internet access; `None` in a VM, which cannot have it.
+    internet: Option<bool>,
     daemon: Daemon,
     orders: UnixListener,
     signals: SignalFd,
@@ -224,7 +236,7 @@ impl Machine {
         let orders = listen()?;
         let command = match &record.daemon {
             Some(words) => words.iter().map(OsString::from).collect(),
-            None => daemon_command(&own, groups),
+            None => daemon_command(&own, groups, record.config.is_some()),
         };
         let clock = own.join(CLOCK_FILE);
         // The daemon opens the file once, and reads it again and again.
@@ -239,6 +251,7 @@ impl Machine {
             log: Log::At(own.join("daemon.log")),
             clock: Some(clock),
             capacity: node.capacity,
+            internet: Some(record.internet),
             daemon: Daemon::NeverStarted,
             orders,
             signals,
@@ -251,7 +264,17 @@ impl Machine {
         let command = command.into_iter().map(OsString::from).collect();
         let daemon = Daemon::NeverStarted;
         let next_program = Path::new(vm::inside::DISK_POINT).join(program::FILE);
-        Ok(Self { command, next_program, log, clock: None, capacity, daemon, orders: listen()?, signals })
+        Ok(Self {
+            command,
+            next_program,
+            log,
+            clock: None,
+            capacity,
+            internet: None,
+            daemon,
+            orders: listen()?,
+            signals,
+        })
     }
 
     /// Clears the child's signal mask, which it would otherwise inherit from the init process.
@@ -360,6 +383,7 @@ impl Machine {
             .envs(environment())
             .envs(self.clock.as_ref().map(|clock| (CLOCK, clock)))
             .envs(self.capacity.map(|has| (CAPACITY, format!("{} {}", has.nano_cpus, has.memory))))
+            .envs(self.internet.map(|internet| (INTERNET, internet.to_string())))
             .current_dir("/")
             .process_group(0)
             .stdin(Stdio::null())
@@ -421,7 +445,7 @@ fn ended(status: WaitStatus) -> String {
     }
 }
 
-fn daemon_command(own: &Path, groups: &Groups) -> Vec<OsString> {
+fn daemon_command(own: &Path, groups: &Groups, has_config: bool) -> Vec<OsString> {
     let state = own.join("state");
     let mut words: Vec<OsString> = vec![format!("{BIN}/rswarm").into(), "daemon".into()];
     for (flag, value) in [
@@ -432,6 +456,9 @@ fn daemon_command(own: &Path, groups: &Groups) -> Vec<OsString> {
         ("--listen-addr", OsStr::new("0.0.0.0:2377")),
     ] {
         words.extend([flag.into(), value.into()]);
+    }
+    if has_config {
+        words.extend(["--config".into(), CONFIG.into()]);
     }
     words
 }
@@ -456,7 +483,7 @@ pub(super) fn environment() -> Vec<(OsString, OsString)> {
         ("PATH".into(), path.into()),
         ("HOME".into(), "/root".into()),
         ("RSWARM_SOCKET".into(), SOCKET.into()),
-        // Nodes see this machine's resolv.conf, and a lab must send nothing to that resolver.
+        // A lab must not probe this machine's resolver on its own.
         ("RSWARM_EGRESS_TARGET".into(), "none".into()),
     ])
     .collect()
@@ -470,6 +497,7 @@ fn set_up_mounts(directory: &Path, record: &Record, node: &NodeRecord) -> Result
     disks::unmount_other_disks(directory, &directory.join(&node.name))?;
     let program = File::open(&record.program)
         .with_context(|| format!("cannot open the binary {}", record.program.display()))?;
+    let resolv_conf = record.subnet.filter(|_| record.internet).map(egress::node_resolv_conf);
 
     attach(Some("tmpfs"), "/run", Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV)?;
     for directory in [BIN, "/run/rswarm", "/run/lock", "/run/lab/cgroup"] {
@@ -493,6 +521,12 @@ fn set_up_mounts(directory: &Path, record: &Record, node: &NodeRecord) -> Result
         attach(Some("tmpfs"), "/dev/shm", Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV)?;
     }
 
+    if let Some(config) = &record.config {
+        fs::write(CONFIG, config.text()).with_context(|| format!("cannot write {CONFIG}"))?;
+    }
+    if let Some(text) = resolv_conf {
+        replace(egress::resolv_conf_mount_point()?, "/run/lab/resolv.conf", &text)?;
+    }
     let mut hosts = "127.0.0.1 localhost\n::1 localhost\n".to_string();
     if let Some(subnet) = record.subnet {
         hosts.extend(record.nodes.iter().map(|node| format!("{} {}\n", subnet.node(node.number), node.name)));

@@ -10,7 +10,9 @@
 mod archive;
 mod boot;
 mod cgroup;
+mod config;
 mod disks;
+mod egress;
 mod faults;
 mod form;
 mod freeze;
@@ -24,6 +26,7 @@ mod program;
 mod record;
 mod remove;
 pub mod rootless;
+mod sockets;
 mod status;
 pub mod vm;
 mod wire;
@@ -42,6 +45,7 @@ use nix::fcntl::Flock;
 
 pub use archive::saved_name;
 use cgroup::Groups;
+pub use config::{NodeConfig, ValidateConfig};
 pub use disks::{DISK_MIN, Disk};
 pub use faults::CPU_MIN;
 pub use links::{Carried, Link, Shaper};
@@ -51,6 +55,7 @@ use process::Process;
 pub use record::{Capacity, Cut, NODES_MAX, Subnet, Worse, base_directory};
 use record::{NodeRecord, Record};
 pub use remove::traces;
+pub use sockets::Sockets;
 pub use status::{NodeStatus, Power, Status, containers_among};
 pub use vm::{Backend, debian::HostService};
 
@@ -81,6 +86,10 @@ pub struct Options {
     pub services: Vec<(Option<String>, HostService)>,
     /// Whether the nodes form a cluster. If not, `rswarm init` and `rswarm join` are left to the caller.
     pub forms_cluster: bool,
+    /// Whether the nodes have TCP and DNS access to the networks that this machine reaches.
+    pub internet: bool,
+    /// The `rswarm.toml` of every node.
+    pub config: Option<NodeConfig>,
     /// The `rswarm` binary. It must call [`dispatch`] first of all.
     pub program: PathBuf,
     /// The directory that holds labs; not below `/run`, `/proc`, `/sys` or `/dev`.
@@ -104,6 +113,8 @@ impl Options {
             backend: Backend::default(),
             services: Vec::new(),
             forms_cluster: true,
+            internet: false,
+            config: None,
             program: program.into(),
             base: base_directory(),
             daemon_command: None,
@@ -125,6 +136,10 @@ impl Options {
 
     /// Rejects the settings that the kind of nodes does not support.
     fn check_backend(&self) -> Result<()> {
+        ensure!(
+            !(self.internet && self.backend.is_vm()),
+            "VM nodes do not support --internet: omit --backend vm, or load images with `rswarm image load`"
+        );
         if !self.backend.is_debian() {
             ensure!(
                 self.services.is_empty(),
@@ -214,6 +229,11 @@ pub fn require_root() -> Result<()> {
     bail!("a lab requires root privileges: use sudo, or use `rswarm lab`, which creates a user namespace")
 }
 
+/// Quotes text as one argument for a POSIX shell.
+pub(crate) fn shell_quote(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
 /// One lab.
 #[derive(Debug)]
 pub struct Lab {
@@ -260,12 +280,18 @@ impl Lab {
 
     /// The lab of this name. It is not removed when the value is dropped.
     pub fn open(base: &Path, name: &str) -> Result<Self> {
+        let lab = Self::find(base, name)?;
+        require_root()?;
+        Ok(lab)
+    }
+
+    /// As [`Lab::open`], for uses that need no privileges.
+    fn find(base: &Path, name: &str) -> Result<Self> {
         record::check_name(name)?;
         let mut lab = Self::at(base, name);
         if !lab.directory.join("lab.json").exists() {
             bail!("there is no lab \"{name}\"; create it with `rswarm lab up --name {name}`");
         }
-        require_root()?;
         lab.directory = fs::canonicalize(&lab.directory)
             .with_context(|| format!("cannot resolve {}", lab.directory.display()))?;
         Ok(lab)

@@ -17,6 +17,7 @@ use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
 use super::{
+    config::NodeConfig,
     links::Link,
     process::Process,
     vm::{Backend, debian::HostService},
@@ -55,6 +56,12 @@ pub(super) struct Record {
     /// The process that holds the private network of Debian nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub private_network: Option<Process>,
+    /// Whether the nodes have Internet access.
+    #[serde(default)]
+    pub internet: bool,
+    /// The `rswarm.toml` of every node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub config: Option<NodeConfig>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -123,6 +130,10 @@ impl Subnet {
     fn address(self, last: u8) -> Ipv4Addr {
         let [first, second] = POOLS[usize::from(self.0 / 256) % POOLS.len()];
         Ipv4Addr::new(first, second, (self.0 % 256) as u8, last)
+    }
+
+    pub(super) fn network(self) -> Ipv4Addr {
+        self.address(0)
     }
 
     /// This machine's address in it.

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use rustix::process::Signal;
 
 use super::{
-    Lab, OPERATION_TIMEOUT, disks, machine,
+    Lab, OPERATION_TIMEOUT, disks, egress, machine,
     process::{self, Process},
     record::Record,
     rootless, vm, wire,
@@ -38,8 +38,9 @@ impl Lab {
             record.switch.into_iter().chain(record.nodes.iter().filter_map(|node| node.init))
         });
         let directory = self.directory.as_os_str().as_bytes();
-        let found = [machine::SWITCH, machine::INIT, machine::ENTER, vm::debian::network::PRIVATE]
-            .map(|command| process::with_arguments(&[command.as_bytes(), directory]));
+        let found =
+            [machine::SWITCH, machine::INIT, machine::ENTER, vm::debian::network::PRIVATE, egress::EGRESS]
+                .map(|command| process::with_arguments(&[command.as_bytes(), directory]));
         for switch in &found[0] {
             // If the switch has exited, its veth pair is already gone. In a user namespace, both ends belong to the
             // user and are removed with their namespaces.

@@ -152,6 +152,12 @@ pub(super) fn plug(switch: Process, node: Process, port: &Port, subnet: Subnet) 
     })
 }
 
+/// Makes the switch the default gateway of a node.
+pub(super) fn add_default_route(node: Process, subnet: Subnet) -> Result<()> {
+    let route = Route::default_via(subnet.switch().into());
+    on_links(&network_of(node)?, async |links| Ok(links.ensure_route(&route).await?))
+}
+
 /// Sets up the switch's end of the link to a VM.
 pub(super) fn ready_plugged(switch: Process, port: &Port) -> Result<()> {
     on_links(&network_of(switch)?, async |links| ready_port(&links, &port.name).await)

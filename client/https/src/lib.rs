@@ -1,6 +1,7 @@
 //! An HTTP and HTTPS client for external servers: ACME servers, DNS providers and metrics collectors. Requests are
 //! rare, so each uses its own connection. Redirects are not followed.
 
+pub mod lab;
 pub mod tcp;
 
 use anyhow::{Context as _, Result, anyhow};

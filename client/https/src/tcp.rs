@@ -1,5 +1,6 @@
 //! TCP connections to servers outside of the cluster: directly, or through the proxy that `HTTPS_PROXY` names.
 
+use crate::lab::explain_offline;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use http::Uri;
@@ -29,8 +30,11 @@ pub async fn connect_for_tls(proxies: &Matcher, url: &Uri, host: &str, port: u16
 /// Connects to a host with Happy Eyeballs (RFC 8305): attempts are staggered and alternate between address families,
 /// so that a broken route costs little.
 pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
-    let addresses = tokio::net::lookup_host((host, port)).await?.collect();
-    first(interleave_families(addresses), TcpStream::connect).await
+    let addresses = tokio::net::lookup_host((host, port)).await.map_err(explain_offline)?.collect();
+    first(interleave_families(addresses), TcpStream::connect).await.map_err(|error| match error.kind() {
+        io::ErrorKind::NetworkUnreachable => explain_offline(error),
+        _ => error,
+    })
 }
 
 /// Interleaves the addresses by family, starting with the family of the first one.

@@ -10,12 +10,14 @@ mod docker_api;
 mod docker_clients;
 mod docker_sockets;
 mod doctor;
+mod habits;
 mod host_addresses;
 mod host_network;
 mod http;
 mod hung_mount;
 #[path = "../../../containers/tests/image_kit/mod.rs"]
 mod image_kit;
+mod lab;
 mod metrics;
 mod monitoring;
 mod name_service;

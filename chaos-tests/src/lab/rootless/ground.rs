@@ -66,6 +66,12 @@ impl Ground {
         setns(holder, CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNET)
             .context("cannot enter the user namespace")
     }
+
+    /// Moves this process, which must have one thread, into the user namespace only.
+    pub fn enter_user(self) -> Result<()> {
+        let holder = self.process.open().context("the process that holds the user namespace has exited")?;
+        setns(holder, CloneFlags::CLONE_NEWUSER).context("cannot enter the user namespace")
+    }
 }
 
 /// The lock for starting and stopping a user's namespace holder.

@@ -118,12 +118,12 @@ fn serve(listener: &TcpListener, directory: &Path) -> ! {
             thread::sleep(Duration::from_millis(5));
         }
         open.fetch_add(1, Ordering::Relaxed);
-        let (member_id, directory) = (Arc::clone(&open), directory.to_path_buf());
+        let (count, directory) = (Arc::clone(&open), directory.to_path_buf());
         let spawned = thread::Builder::new().spawn(move || {
             if let Some(node) = any_node(&directory) {
                 carry(visitor, node);
             }
-            member_id.fetch_sub(1, Ordering::Relaxed);
+            count.fetch_sub(1, Ordering::Relaxed);
         });
         if spawned.is_err() {
             open.fetch_sub(1, Ordering::Relaxed);

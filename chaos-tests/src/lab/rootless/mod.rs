@@ -25,10 +25,10 @@ use anyhow::{Context, Result, bail};
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
 
 use super::{
-    Lab,
+    Lab, egress,
     form::DEMO_PORT,
     process::Process,
-    record::{self, base_directory},
+    record::{self, Record, base_directory},
 };
 use ground::Ground;
 pub(super) use ground::{GROUND, hold as hold_ground};
@@ -36,6 +36,9 @@ pub(super) use host_port::{DOOR, hold as hold_door};
 
 /// Passes the address of the lab's host port to a command that runs in the holder's namespaces.
 const HOST_PORT_VARIABLE: &str = "RSWARM_LAB_DOOR";
+
+/// Set for a command that runs in the holder's namespaces.
+const REEXECUTED_VARIABLE: &str = "RSWARM_LAB_ROOTLESS";
 
 /// What a lab command is about to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +51,8 @@ pub enum Intent<'a> {
     Down(&'a str),
     /// Look at labs, or change them.
     Use,
+    /// Connect a client on the host to a lab, which needs no namespaces.
+    Connect,
 }
 
 /// If the user is not root, reruns this command line in the holder's namespaces and returns its exit code.
@@ -64,19 +69,14 @@ pub fn enter_namespaces(intent: Intent<'_>) -> Result<Option<ExitCode>> {
     }
     let base = base_directory();
     match intent {
+        Intent::Connect => Ok(None),
         Intent::Up(name) => up(&base, name).map(Some),
         Intent::Down(name) => down(&base, name).map(Some),
         // There are no labs, so no namespace holder is needed.
         _ if Lab::list(&base)?.is_empty() => Ok(None),
-        Intent::Use | Intent::Start(_) => {
-            let claim = ground::claim(&base)?;
-            let ground = claim.ground()?;
-            if let Intent::Start(name) = intent
-                && is_lab(&base.join(name))
-            {
-                host_port::ensure(&base, name)?;
-            }
-            drop(claim);
+        Intent::Start(name) => start(&base, name).map(Some),
+        Intent::Use => {
+            let ground = ground::claim(&base)?.ground()?;
             Err(itself(&base, ground)?.exec()).context("cannot re-execute inside the user namespace")
         }
     }
@@ -85,6 +85,17 @@ pub fn enter_namespaces(intent: Intent<'_>) -> Result<Option<ExitCode>> {
 /// The host address that forwards to the lab, for a command that runs in the holder's namespaces.
 pub fn door() -> Option<String> {
     std::env::var(HOST_PORT_VARIABLE).ok()
+}
+
+/// Whether [`enter_namespaces`] has started this command in the holder's namespaces.
+pub(super) fn is_reexecuted() -> bool {
+    std::env::var_os(REEXECUTED_VARIABLE).is_some()
+}
+
+/// If the user is not root, moves this process into the user namespace of the labs in `base`. It stays in the host's
+/// network. Call it before a second thread is started.
+pub(super) fn enter_user_namespace(base: &Path) -> Result<()> {
+    if nix::unistd::geteuid().is_root() { Ok(()) } else { ground::existing(base)?.enter_user() }
 }
 
 /// Whether this process is in a user namespace, where root has fewer privileges.
@@ -104,7 +115,8 @@ pub fn lacks() -> Vec<String> {
             .to_string(),
         "Device nodes cannot be created: containers get this machine's null, zero, full, random, urandom and tty."
             .to_string(),
-        "Only one user is mapped: images with files not owned by root do not load, and --user does not work."
+        "Only root exists in containers: images that run as another user or switch to one, such as nginx, \
+         need a lab created with sudo."
             .to_string(),
     ];
     if fs::File::options().read(true).write(true).open("/dev/net/tun").is_err() {
@@ -134,7 +146,36 @@ fn up(base: &Path, name: &str) -> Result<ExitCode> {
     if !status.success() && !is_lab(&directory) {
         clear(base, name)?;
     }
+    if status.success() {
+        ensure_egress(&directory)?;
+    }
     Ok(code(status))
+}
+
+fn start(base: &Path, name: &str) -> Result<ExitCode> {
+    record::check_name(name)?;
+    let claim = ground::claim(base)?;
+    let ground = claim.ground()?;
+    let directory = base.join(name);
+    if is_lab(&directory) {
+        host_port::ensure(base, name)?;
+    }
+    drop(claim);
+    let status = follow(&mut itself(base, ground)?)?;
+    // A command that fails may still have started the switch and some nodes.
+    ensure_egress(&directory)?;
+    Ok(code(status))
+}
+
+/// Gives a lab its Internet access, if it should have it. Only a process in the host's network can do that.
+fn ensure_egress(directory: &Path) -> Result<()> {
+    if !is_lab(directory) {
+        return Ok(());
+    }
+    let directory =
+        fs::canonicalize(directory).with_context(|| format!("cannot resolve {}", directory.display()))?;
+    let _lock = record::lock(&directory)?;
+    Record::read(&directory)?.map_or(Ok(()), |record| egress::ensure(&directory, &record))
 }
 
 fn down(base: &Path, name: &str) -> Result<ExitCode> {
@@ -177,7 +218,7 @@ fn itself(base: &Path, ground: Ground) -> Result<Command> {
     let program = own_program()?;
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     let mut command = Command::new(program);
-    command.args(arguments).env("RSWARM_LAB_DIR", base);
+    command.args(arguments).env("RSWARM_LAB_DIR", base).env(REEXECUTED_VARIABLE, "1");
     ground.put(&mut command)?;
     Ok(command)
 }

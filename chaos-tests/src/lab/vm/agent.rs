@@ -32,7 +32,7 @@ use nix::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::lab::machine::{ORDERS, SOCKET, environment};
+use crate::lab::machine::{DOCKER_SOCKET, ORDERS, SOCKET, environment};
 
 /// `lab-agent`: serves connections to its standard input, a listening socket.
 pub(in crate::lab) const AGENT: &str = "lab-agent";
@@ -57,6 +57,8 @@ pub(in crate::lab) enum Request {
     Orders,
     /// Connects to its daemon.
     Daemon,
+    /// Connects to its Docker API.
+    Docker,
     /// Runs a command.
     Run(Vec<String>),
     /// Checks whether this address responds within the given milliseconds. The response is `yes`, `no`, or an error.
@@ -179,7 +181,8 @@ fn answer(stream: TcpStream, key: &str, environment: &[(OsString, OsString)]) ->
     match serde_json::from_str(&request).context("no such request")? {
         Request::Orders => join(stream, UnixStream::connect(ORDERS)?),
         Request::Daemon => join(stream, UnixStream::connect(SOCKET)?),
-        Request::Run(message) => run(&stream, &message, environment),
+        Request::Docker => join(stream, UnixStream::connect(DOCKER_SOCKET)?),
+        Request::Run(command) => run(&stream, &command, environment),
         Request::Reach(address, millis) => {
             let reached = crate::lab::node::reach(address, Duration::from_millis(millis));
             let word = match reached {

@@ -38,7 +38,10 @@ use crate::{
     lab::{
         cgroup::Groups,
         disks,
-        machine::{ORDERS, SOCKET, announce_ready, become_child, clock_of, kept_environment, leave_caller},
+        machine::{
+            DOCKER_SOCKET, ORDERS, SOCKET, announce_ready, become_child, clock_of, kept_environment,
+            leave_caller,
+        },
         record::{NodeRecord, Record},
     },
     vm::qemu::UP,
@@ -82,6 +85,7 @@ pub(in crate::lab) fn hold(
         capacity: node.capacity,
         clock_ms: clock_of(&own),
         daemon: record.daemon.clone(),
+        config: record.config.clone(),
         environment: kept_environment(),
     };
     write_facts(&facts)?;
@@ -90,7 +94,12 @@ pub(in crate::lab) fn hold(
         cables.extend(network::plug(&private, &node.name)?);
     }
     let listen = |path| UnixListener::bind(path).with_context(|| format!("cannot listen on {path}"));
-    let doors = [(ORDERS, listen(ORDERS)?), (SOCKET, listen(SOCKET)?), (DOOR, listen(DOOR)?)];
+    let doors = [
+        (ORDERS, listen(ORDERS)?),
+        (SOCKET, listen(SOCKET)?),
+        (DOCKER_SOCKET, listen(DOCKER_SOCKET)?),
+        (DOOR, listen(DOOR)?),
+    ];
     announce_ready()?;
     let case = Arc::new(Supervisor {
         own: own.clone(),
@@ -230,9 +239,8 @@ impl Supervisor {
             thread::spawn(move || {
                 let done = match path.as_str() {
                     ORDERS => case.obey(&stream),
-                    SOCKET => serde_json::to_string(&Request::Daemon)
-                        .map_err(Into::into)
-                        .and_then(|request| case.lead(stream, &request)),
+                    SOCKET => case.forward(stream, &Request::Daemon),
+                    DOCKER_SOCKET => case.forward(stream, &Request::Docker),
                     _ => agent::line(&stream).and_then(|request| case.lead(stream, &request)),
                 };
                 if let Err(error) = done {
@@ -246,6 +254,10 @@ impl Supervisor {
         ensure!(self.state().up.is_some(), "the machine is still booting");
         agent::call(self.agent_address, &self.facts.key, request, CONNECT_TIMEOUT)
             .context("the VM is not responding")
+    }
+
+    fn forward(&self, stream: UnixStream, request: &Request) -> Result<()> {
+        self.lead(stream, &serde_json::to_string(request)?)
     }
 
     fn lead(&self, stream: UnixStream, request: &str) -> Result<()> {

@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use super::agent::{AGENT, KEY, PORT};
 use crate::{
     lab::{
+        NodeConfig,
         machine::{Log, Machine, SOCKET},
         record::Capacity,
     },
@@ -65,6 +66,9 @@ pub(super) struct Facts {
     pub clock_ms: i64,
     /// The command that it runs in place of the daemon.
     pub daemon: Option<Vec<String>>,
+    /// Its `rswarm.toml`.
+    #[serde(default)]
+    pub config: Option<NodeConfig>,
     /// Variables for the daemon and for commands.
     pub environment: Vec<(String, String)>,
 }
@@ -152,13 +156,16 @@ pub(super) fn facts() -> Result<Facts> {
 /// Sets the machine's name, disk and clock.
 fn settle(facts: &Facts) -> Result<()> {
     nix::unistd::sethostname(&facts.name).context("cannot set the hostname")?;
-    for directory in ["/etc", "/root", "/run/lab", "/run/rswarm", "/run/lock", DISK_POINT] {
+    for directory in ["/etc/rswarm", "/root", "/run/lab", "/run/rswarm", "/run/lock", DISK_POINT] {
         fs::create_dir_all(directory).with_context(|| format!("cannot make {directory}"))?;
     }
     let hosts = facts.hosts.iter().map(|(address, name)| format!("{address} {name}\n"));
     let hosts = ["127.0.0.1 localhost\n::1 localhost\n".to_owned()].into_iter().chain(hosts);
     fs::write("/etc/hosts", hosts.collect::<String>()).context("cannot write /etc/hosts")?;
     fs::write("/etc/hostname", format!("{}\n", facts.name)).context("cannot write /etc/hostname")?;
+    if let Some(config) = &facts.config {
+        fs::write("/etc/rswarm/rswarm.toml", config.text()).context("cannot write rswarm.toml")?;
+    }
     let disk = awaited(DISK)?;
     // Otherwise the tables of unused blocks would be written as well, and fill the image.
     mount(Some(&disk), DISK_POINT, Some("ext4"), MsFlags::empty(), Some("noinit_itable"))

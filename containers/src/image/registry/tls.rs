@@ -118,12 +118,14 @@ pub fn explain(error: io::Error, to: &Uri) -> io::Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => io::Error::other(format!(
             "the registry does not use TLS; if that is intended, set `insecure-registries = [\"{host}\"]` in \
-             rswarm.toml on each node and restart its daemon"
+             rswarm.toml on each node and restart its daemon{}",
+            rswarm_https::lab::config_hint()
         )),
         Some(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::Other(_))) => {
             io::Error::other(format!(
                 "certificate signed by unknown authority; set the path of the CA \
-                 certificate as `ca` under `[registry.\"{host}\"]` in rswarm.toml and restart the daemon"
+                 certificate as `ca` under `[registry.\"{host}\"]` in rswarm.toml and restart the daemon{}",
+                rswarm_https::lab::config_hint()
             ))
         }
         _ => error,

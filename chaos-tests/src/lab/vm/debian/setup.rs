@@ -5,8 +5,10 @@ use serde::{Deserialize, Serialize};
 
 use super::network::{PRIVATE_SERVER, private_addresses};
 use crate::lab::{
+    NodeConfig,
     form::{CONTROL_PORT, DEMO_PORT},
     record::{NodeRecord, Record},
+    shell_quote,
 };
 
 /// The inbound TCP ports that the installation guide lists, with the README's published port.
@@ -66,6 +68,7 @@ pub(super) fn script(record: &Record, node: &NodeRecord, is_emulated: bool) -> R
     let hosts = record.nodes.iter().map(|node| format!("{} {}\n", subnet.node(node.number), node.name));
     let hosts: String = hosts.collect();
     let services: String = node.services.iter().map(|service| service.commands()).collect();
+    let config = shell_quote(&config_file(record.config.as_ref(), is_emulated));
     Ok(format!(
         "echo {name} >/etc/hostname
 echo {name} >/proc/sys/kernel/hostname
@@ -94,8 +97,16 @@ networkctl reload
 /lib/systemd/systemd-networkd-wait-online --interface=eth0 --interface=eth1
 {services}install /opt/rswarm-lab/rswarm /usr/local/bin/rswarm
 mkdir -p /etc/rswarm
-echo 'patient = {is_emulated}' >/etc/rswarm/rswarm.toml
+printf %s {config} >/etc/rswarm/rswarm.toml
 sync
 "
     ))
+}
+
+/// A node's `rswarm.toml`: the lab's file, with longer timeouts on an emulated CPU unless the file decides that.
+fn config_file(config: Option<&NodeConfig>, is_emulated: bool) -> String {
+    match config {
+        Some(config) if config.has_key("patient") => config.text().to_owned(),
+        _ => format!("patient = {is_emulated}\n{}", config.map_or("", NodeConfig::text)),
+    }
 }

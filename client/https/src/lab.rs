@@ -1,0 +1,23 @@
+//! Hints for errors on the nodes of a lab, whose network and configuration `rswarm lab up` controls.
+
+use std::io;
+
+/// Set on the nodes of a lab: `true` if it has Internet access, otherwise `false`.
+const INTERNET: &str = "RSWARM_LAB_INTERNET";
+
+/// Text to append to advice about `rswarm.toml`; empty outside of a lab.
+pub fn config_hint() -> &'static str {
+    match std::env::var_os(INTERNET) {
+        Some(_) => " (in a lab, pass that file to `rswarm lab up --config`)",
+        None => "",
+    }
+}
+
+/// Adds the cause and the fix to a DNS or routing error in a lab without Internet access.
+pub(crate) fn explain_offline(error: io::Error) -> io::Error {
+    if std::env::var_os(INTERNET).is_none_or(|internet| internet != "false") {
+        return error;
+    }
+    let hint = "this lab has no Internet access: create it with `rswarm lab up --internet`";
+    io::Error::new(error.kind(), format!("{error}; {hint}"))
+}
