@@ -2,8 +2,12 @@
 
 use super::board::Cursor;
 use super::live::Live;
-use super::reply::{self, Reply};
+use super::reply;
+use axum::extract::{Query, State};
+use axum::response::Response;
 use futures_util::stream::unfold;
+use http::HeaderMap;
+use serde::Deserialize;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -12,6 +16,11 @@ use tokio::time::timeout;
 /// An idle stream sends an empty comment at this interval, to detect broken connections.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
+#[derive(Debug, Deserialize)]
+pub(super) struct Params {
+    after: Option<String>,
+}
+
 struct Viewer {
     live: Arc<Live>,
     changes: watch::Receiver<()>,
@@ -19,7 +28,14 @@ struct Viewer {
 }
 
 /// Sends all objects that the page has not seen, and then each change.
-pub(super) fn stream(live: Arc<Live>, seen: Option<Cursor>) -> Reply {
+pub(super) async fn stream(
+    State(live): State<Arc<Live>>,
+    Query(params): Query<Params>,
+    headers: HeaderMap,
+) -> Response {
+    // A browser that reconnects automatically sends the ID of the last event.
+    let last_event = headers.get("last-event-id").and_then(|id| id.to_str().ok());
+    let seen = last_event.or(params.after.as_deref()).and_then(|seen| seen.parse().ok());
     let viewer = Viewer { changes: live.changes(), live, seen };
     let messages = unfold(viewer, |mut viewer| async move { Some((viewer.next().await?, viewer)) });
     reply::stream("text/event-stream", messages)

@@ -2,8 +2,10 @@
 //! The managers reject a plan whose result would differ by then.
 
 use super::error::HttpError;
-use super::reply::{self, Reply};
-use super::to_json;
+use super::{reply, to_json};
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use rswarm_cli::for_ui::{
@@ -43,8 +45,8 @@ struct Diagnostic {
 }
 
 /// Responds with the diagnostics for a file, and with the plan if the file can be deployed.
-pub(super) async fn plan(mut client: Client, body: &[u8]) -> Result<Reply, HttpError> {
-    let Draft { name, text, prune } = serde_json::from_slice(body).map_err(HttpError::invalid)?;
+pub(super) async fn plan(State(mut client): State<Client>, body: Bytes) -> Result<Response, HttpError> {
+    let Draft { name, text, prune } = serde_json::from_slice(&body).map_err(HttpError::invalid)?;
     let name = checked_project_name(&name).map_err(anyhow::Error::from)?;
     let declared = declared(name, text)?;
     let warnings = warnings(&declared);
@@ -68,8 +70,8 @@ pub(super) async fn plan(mut client: Client, body: &[u8]) -> Result<Reply, HttpE
 }
 
 /// Applies a plan, and responds with a line for each object of the stack.
-pub(super) async fn apply(mut client: Client, body: &[u8]) -> Result<Reply, HttpError> {
-    let Chosen { plan } = serde_json::from_slice(body).map_err(HttpError::invalid)?;
+pub(super) async fn apply(State(mut client): State<Client>, body: Bytes) -> Result<Response, HttpError> {
+    let Chosen { plan } = serde_json::from_slice(&body).map_err(HttpError::invalid)?;
     let plan = BASE64.decode(plan).map_err(HttpError::invalid)?;
     let done = client.insight.apply_plan(pb::ApplyPlanRequest { plan: plan.into() }).await?.into_inner();
     let set = done.set.unwrap_or_default();

@@ -1,5 +1,6 @@
 //! Error responses of the web UI, with messages for the user.
 
+use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use std::fmt::Display;
 
@@ -18,6 +19,12 @@ impl HttpError {
     /// An invalid request.
     pub(super) fn invalid(why: impl Display) -> Self {
         Self::new(StatusCode::BAD_REQUEST, why.to_string())
+    }
+}
+
+impl IntoResponse for HttpError {
+    fn into_response(self) -> Response {
+        (self.status, self.message).into_response()
     }
 }
 

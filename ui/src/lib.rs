@@ -14,7 +14,6 @@ mod live;
 mod logs;
 mod owner;
 mod page;
-mod query;
 mod reply;
 mod routes;
 mod server;
@@ -24,8 +23,8 @@ use access::Access;
 use anyhow::{Context as _, Result};
 use rswarm_cli::context::Context;
 use rswarm_cli::view_model::Responses;
+use rswarm_client::Ages;
 use serde::Serialize;
-use server::Server;
 use std::env;
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -72,14 +71,13 @@ impl Ui {
         if !self.no_open && has_display() {
             open(&address);
         }
-        let server = Server::new(&cx.socket, client, access).await?;
-        match tokio::time::timeout(SESSION_LIFETIME, server.serve(listener)).await {
-            Ok(ended) => ended,
-            Err(_) => {
-                writeln!(cx.err, "Stopping the web UI after {} hours.", SESSION_LIFETIME.as_secs() / 3600)?;
-                Ok(())
-            }
+        let ages = Ages::default();
+        let reader = rswarm_client::connect(&cx.socket, Some(ages.clone())).await?;
+        let serving = server::serve(listener, access, client, reader, ages);
+        if tokio::time::timeout(SESSION_LIFETIME, serving).await.is_err() {
+            writeln!(cx.err, "Stopping the web UI after {} hours.", SESSION_LIFETIME.as_secs() / 3600)?;
         }
+        Ok(())
     }
 }
 

@@ -1,14 +1,16 @@
 //! Task logs for the web UI.
 
 use super::error::HttpError;
-use super::query::Query;
-use super::reply::{self, Reply};
-use super::to_json;
+use super::routes::values;
+use super::{reply, to_json};
+use axum::extract::{Query, State};
+use axum::response::Response;
 use futures_util::stream::{StreamExt as _, select_all};
 use rswarm_cli::failure::rejected;
 use rswarm_cli::output::units::rfc3339;
 use rswarm_client::Client;
 use rswarm_proto::v1 as pb;
+use serde::Deserialize;
 use tonic::Status;
 
 /// The maximum number of services and tasks whose logs are shown together.
@@ -16,20 +18,34 @@ const STREAMS_MAX: usize = 64;
 /// The maximum number of lines in a chunk. Lines that are ready never wait for more.
 const LINES_MAX: usize = 512;
 
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Params {
+    follow: u8,
+    tail: Option<i64>,
+    since: u64,
+    until: u64,
+    file: u8,
+}
+
 /// Streams the logs of the services and tasks in the query. Each line is a JSON array: the time in milliseconds, the
 /// task's name and ID, the kind, the text, and whether the text continues in the task's next line. With `file=1`, the
 /// response is plain text.
-pub(super) async fn answer(mut client: Client, query: Query<'_>) -> Result<Reply, HttpError> {
+pub(super) async fn stream(
+    State(mut client): State<Client>,
+    Query(query): Query<Vec<(String, String)>>,
+    Query(params): Query<Params>,
+) -> Result<Response, HttpError> {
     let request = pb::LogsRequest {
         of: String::new(),
-        follow: query.one::<u8>("follow")?.is_some_and(|flag| flag != 0),
-        tail: query.one("tail")?.unwrap_or(-1),
-        since_ms: query.one("since")?.unwrap_or(0),
-        until_ms: query.one("until")?.unwrap_or(0),
+        follow: params.follow != 0,
+        tail: params.tail.unwrap_or(-1),
+        since_ms: params.since,
+        until_ms: params.until,
         stdout: true,
         stderr: true,
     };
-    let all: Vec<String> = query.all("of").take(STREAMS_MAX).map(str::to_owned).collect();
+    let all: Vec<String> = values(&query, "of").take(STREAMS_MAX).collect();
     let mut streams = Vec::new();
     for of in all {
         let request = pb::LogsRequest { of, ..request.clone() };
@@ -38,7 +54,7 @@ pub(super) async fn answer(mut client: Client, query: Query<'_>) -> Result<Reply
     if streams.is_empty() {
         return Err(HttpError::invalid("a service or a task is required"));
     }
-    let is_file = query.one::<u8>("file")?.is_some_and(|flag| flag != 0);
+    let is_file = params.file != 0;
     let kind = if is_file { "text/plain; charset=utf-8" } else { "application/x-ndjson" };
     let write: fn(Result<pb::LogLine, Status>) -> String = if is_file { line_of_file } else { line };
     let chunks = select_all(streams).map(write).ready_chunks(LINES_MAX).map(|lines| lines.concat());

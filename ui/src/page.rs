@@ -1,7 +1,9 @@
 //! The web UI's static files. They are embedded in the binary and served as written, with no build step and no
 //! external resources.
 
-use super::reply::{self, Reply};
+use axum::Router;
+use axum::routing::get;
+use http::header::CONTENT_TYPE;
 
 const HTML: &str = "text/html; charset=utf-8";
 const CSS: &str = "text/css; charset=utf-8";
@@ -24,9 +26,11 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/words.js", SCRIPT, include_str!("page/words.js")),
 ];
 
-pub(super) fn file(path: &str) -> Option<Reply> {
-    let (_, kind, content) = FILES.iter().find(|(file_path, ..)| *file_path == path)?;
-    Some(reply::whole(kind, *content))
+/// A route for each file.
+pub(super) fn router() -> Router {
+    FILES.iter().fold(Router::new(), |router, &(path, kind, content)| {
+        router.route(path, get(async move || ([(CONTENT_TYPE, kind)], content)))
+    })
 }
 
 #[cfg(test)]

@@ -1,100 +1,87 @@
 //! The web UI's routes. Static files are open to all local users; everything else needs the cookie.
 
 use super::access::{Access, check_site};
-use super::board::Cursor;
 use super::error::HttpError;
 use super::live::Live;
-use super::query::Query;
-use super::reply::{self, Reply};
-use super::{changes, deploy, history, logs, owner, page, updates};
-use bytes::Bytes;
+use super::{changes, deploy, history, logs, owner, page, reply, updates};
+use axum::extract::{DefaultBodyLimit, Query, Request, State};
+use axum::middleware::{map_request, map_response};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::{get, post};
+use axum::{Extension, Router};
+use http::StatusCode;
 use http::header::SET_COOKIE;
-use http::request::Parts;
-use http::{HeaderValue, Method, Request, StatusCode};
-use http_body_util::{BodyExt as _, Limited};
-use hyper::body::Incoming;
 use rswarm_cli::for_ui::why_view;
 use rswarm_client::Client;
 use rswarm_proto::v1 as pb;
+use serde::Deserialize;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// The maximum size of a request body, in bytes.
 const BODY_BYTES_MAX: usize = 8 << 20;
 
-/// The state that handlers share.
-#[derive(Debug)]
-pub(super) struct Site {
-    pub(super) access: Access,
-    pub(super) client: Client,
-    pub(super) live: Arc<Live>,
+/// All routes. Requests must carry the peer's [`SocketAddr`] as an extension.
+pub(super) fn router(access: Access, client: Client, live: Arc<Live>) -> Router {
+    let access = Arc::new(access);
+    let public = page::router().route("/enter", post(enter).with_state(access.clone()));
+    let not_found = async || HttpError::new(StatusCode::NOT_FOUND, "not found");
+    let authenticate = move |request: Request| {
+        let checked = access.check_cookie(request.headers());
+        async move { checked.map(|()| request) }
+    };
+    let private = Router::new()
+        .route("/session", get(async || StatusCode::NO_CONTENT))
+        .route("/changes", get(changes::stream).with_state(live))
+        .route("/history", get(history::usage))
+        .route("/logs", get(logs::stream))
+        .route("/why", get(why))
+        .route("/plan", post(deploy::plan))
+        .route("/apply", post(deploy::apply))
+        .route("/update", post(updates::press))
+        .fallback(not_found)
+        .method_not_allowed_fallback(not_found)
+        .layer(map_request(authenticate))
+        .with_state(client);
+    let same_site =
+        async |request: Request| check_site(request.method(), request.headers()).map(|()| request);
+    public
+        .method_not_allowed_fallback(not_found)
+        .merge(private)
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .layer(map_request(same_site))
+        .layer(map_response(reply::add_security_headers))
 }
 
-impl Site {
-    /// Handles a request from `peer`.
-    pub(super) async fn answer(
-        &self,
-        request: Request<Incoming>,
-        peer: SocketAddr,
-    ) -> Result<Reply, HttpError> {
-        let (head, body) = request.into_parts();
-        check_site(&head.method, &head.headers)?;
-        if let Some(file) = page::file(head.uri.path()).filter(|_| head.method == Method::GET) {
-            return Ok(file);
-        }
-        if (&head.method, head.uri.path()) == (&Method::POST, "/enter") {
-            return self.enter(&read(body).await?, peer);
-        }
-        self.access.check_cookie(&head.headers)?;
-        let body = read(body).await?;
-        self.handle_authenticated(&head, &body).await
-    }
-
-    /// Handles an authenticated request.
-    async fn handle_authenticated(&self, head: &Parts, body: &[u8]) -> Result<Reply, HttpError> {
-        let query = Query(head.uri.query().unwrap_or_default());
-        match (head.method.as_str(), head.uri.path()) {
-            ("GET", "/session") => Ok(reply::done()),
-            ("GET", "/changes") => {
-                // A browser that reconnects automatically sends the ID of the last event.
-                let again = head.headers.get("last-event-id").and_then(|id| id.to_str().ok());
-                let seen = again.or_else(|| query.all("after").next());
-                let seen = seen.and_then(|seen| seen.parse::<Cursor>().ok());
-                Ok(changes::stream(self.live.clone(), seen))
-            }
-            ("GET", "/history") => history::answer(self.client.clone(), query).await,
-            ("GET", "/logs") => logs::answer(self.client.clone(), query).await,
-            ("GET", "/why") => self.why(query).await,
-            ("POST", "/plan") => deploy::plan(self.client.clone(), body).await,
-            ("POST", "/apply") => deploy::apply(self.client.clone(), body).await,
-            ("POST", "/update") => updates::answer(self.client.clone(), body).await,
-            _ => Err(HttpError::new(StatusCode::NOT_FOUND, "not found")),
-        }
-    }
-
-    fn enter(&self, token: &[u8], peer: SocketAddr) -> Result<Reply, HttpError> {
-        // The server listens on IPv4 only.
-        if !matches!(peer, SocketAddr::V4(peer) if owner::is_trusted(peer)) {
-            let message = "Only the user who ran `rswarm ui` can open this page.";
-            return Err(HttpError::new(StatusCode::FORBIDDEN, message));
-        }
-        let cookie = self.access.enter(&String::from_utf8_lossy(token))?;
-        let mut reply = reply::done();
-        let cookie = HeaderValue::from_str(&cookie).map_err(HttpError::invalid)?;
-        reply.headers_mut().insert(SET_COOKIE, cookie);
-        Ok(reply)
-    }
-
-    /// The explanation of an object's state, as `rswarm why --format json` prints it.
-    async fn why(&self, query: Query<'_>) -> Result<Reply, HttpError> {
-        let value = |name| query.all(name).next().unwrap_or_default().to_owned();
-        let request = pb::WhyRequest { of: value("of"), r#type: value("type") };
-        let response = self.client.clone().insight.why(request).await?.into_inner();
-        Ok(reply::json(why_view(&response).to_json()))
-    }
+/// The values of a query parameter that may be repeated.
+pub(super) fn values(query: &[(String, String)], name: &str) -> impl Iterator<Item = String> {
+    query.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.clone())
 }
 
-async fn read(body: Incoming) -> Result<Bytes, HttpError> {
-    let whole = Limited::new(body, BODY_BYTES_MAX).collect().await;
-    Ok(whole.map_err(HttpError::invalid)?.to_bytes())
+/// Exchanges the one-time token for the cookie.
+async fn enter(
+    State(access): State<Arc<Access>>,
+    Extension(peer): Extension<SocketAddr>,
+    token: String,
+) -> Result<Response, HttpError> {
+    // The server listens on IPv4 only.
+    if !matches!(peer, SocketAddr::V4(peer) if owner::is_trusted(peer)) {
+        let message = "Only the user who ran `rswarm ui` can open this page.";
+        return Err(HttpError::new(StatusCode::FORBIDDEN, message));
+    }
+    Ok((StatusCode::NO_CONTENT, [(SET_COOKIE, access.enter(&token)?)]).into_response())
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Object {
+    of: String,
+    r#type: String,
+}
+
+/// The explanation of an object's state, as `rswarm why --format json` prints it.
+async fn why(State(mut client): State<Client>, Query(object): Query<Object>) -> Result<Response, HttpError> {
+    let request = pb::WhyRequest { of: object.of, r#type: object.r#type };
+    let response = client.insight.why(request).await?.into_inner();
+    Ok(reply::json(why_view(&response).to_json()))
 }

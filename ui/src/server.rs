@@ -1,17 +1,14 @@
-//! The connections of browsers.
+//! The connections of browsers. They are accepted here because `axum::serve` limits neither their number nor the time
+//! for sending headers.
 
 use super::access::Access;
 use super::live::Live;
-use super::reply;
-use super::routes::Site;
-use anyhow::Result;
+use super::routes::router;
+use axum::{Extension, Router};
 use hyper::server::conn::http1;
-use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
 use rswarm_client::{Ages, Client};
-use std::convert::Infallible;
-use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
@@ -24,59 +21,38 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay after `accept` fails, for example because there are too many open files.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-#[derive(Debug)]
-pub(super) struct Server {
-    site: Arc<Site>,
-    /// Allows stale reads, so that the web UI works while there is no leader.
-    reader: Client,
-    ages: Ages,
-}
-
-impl Server {
-    /// A server backed by the daemon at `socket`. `client` makes the changes that users request.
-    pub(super) async fn new(socket: &Path, client: Client, access: Access) -> Result<Self> {
-        let ages = Ages::default();
-        let reader = rswarm_client::connect(socket, Some(ages.clone())).await?;
-        let site = Arc::new(Site { access, client, live: Arc::new(Live::new()) });
-        Ok(Self { site, reader, ages })
-    }
-
-    /// Serves browsers until the future is dropped.
-    pub(super) async fn serve(self, listener: TcpListener) -> Result<()> {
-        let Self { site, reader, ages } = self;
-        let mut background = JoinSet::new();
-        let (live, client) = (site.live.clone(), reader.clone());
-        background.spawn(async move { live.follow_events(client).await });
-        let live = site.live.clone();
-        background.spawn(async move { live.follow(reader, ages).await });
-        let mut connections = JoinSet::new();
-        loop {
-            while connections.try_join_next().is_some() {}
-            if connections.len() >= CONNECTIONS_MAX {
-                connections.join_next().await;
+/// Serves browsers until the future is dropped. `client` makes the changes that users request. `reader` allows stale
+/// reads, so that the web UI works while there is no leader, and reports their age to `ages`.
+pub(super) async fn serve(listener: TcpListener, access: Access, client: Client, reader: Client, ages: Ages) {
+    let live = Arc::new(Live::new());
+    let router = router(access, client, live.clone());
+    let mut background = JoinSet::new();
+    let (events, client) = (live.clone(), reader.clone());
+    background.spawn(async move { events.follow_events(client).await });
+    background.spawn(async move { live.follow(reader, ages).await });
+    let mut connections = JoinSet::new();
+    loop {
+        while connections.try_join_next().is_some() {}
+        if connections.len() >= CONNECTIONS_MAX {
+            connections.join_next().await;
+        }
+        match listener.accept().await {
+            Ok((stream, peer)) => {
+                connections.spawn(serve_connection(router.clone().layer(Extension(peer)), stream));
             }
-            match listener.accept().await {
-                Ok((stream, peer)) => {
-                    connections.spawn(answer(site.clone(), stream, peer));
-                }
-                Err(error) => {
-                    tracing::debug!(%error, "cannot accept a browser connection");
-                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                }
+            Err(error) => {
+                tracing::debug!(%error, "cannot accept a browser connection");
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 }
 
-async fn answer(site: Arc<Site>, stream: TcpStream, peer: SocketAddr) {
-    let service = service_fn(move |request| {
-        let site = site.clone();
-        async move { Ok::<_, Infallible>(site.answer(request, peer).await.unwrap_or_else(reply::rejected)) }
-    });
+async fn serve_connection(router: Router, stream: TcpStream) {
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
-        .serve_connection(TokioIo::new(stream), service);
+        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
     if let Err(error) = served.await {
         tracing::debug!(%error, "browser connection failed");
     }
@@ -90,16 +66,14 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     /// Starts a server without a daemon, and returns its port and one-time token.
-    async fn serve() -> (u16, String, JoinSet<Result<()>>) {
+    async fn start() -> (u16, String, JoinSet<()>) {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
         let port = listener.local_addr().expect("it listens").port();
-        let (access, word) = Access::new(port);
+        let (access, token) = Access::new(port);
         let client = rswarm_client::over(|| Err(io::ErrorKind::NotFound.into()));
-        let site = Arc::new(Site { access, client: client.clone(), live: Arc::new(Live::new()) });
-        let server = Server { site, reader: client, ages: Ages::default() };
         let mut running = JoinSet::new();
-        running.spawn(server.serve(listener));
-        (port, word, running)
+        running.spawn(serve(listener, access, client.clone(), client, Ages::default()));
+        (port, token, running)
     }
 
     /// Returns the response to a request, read to its end or up to `until`.
@@ -122,24 +96,44 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_browser_enters_with_the_word_and_stays_with_its_cookie() {
-        let (port, word, _running) = serve().await;
+    async fn a_browser_exchanges_the_token_for_a_cookie() {
+        let (port, token, _running) = start().await;
         let status = |response: &str| response.split(' ').nth(1).unwrap_or_default().to_owned();
         assert_eq!(status(&ask(port, "GET /", "", "", "").await), "200");
         let unknown = ask(port, "GET /session", "", "", "").await;
         assert!(status(&unknown) == "401" && unknown.contains("`rswarm ui`"), "{unknown}");
 
         let origin = format!("Origin: http://127.0.0.1:{port}\r\n");
-        assert_eq!(status(&ask(port, "POST /enter", "", &word, "").await), "403");
-        let entered = ask(port, "POST /enter", &origin, &word, "").await;
+        assert_eq!(status(&ask(port, "POST /enter", "", &token, "").await), "403");
+        let entered = ask(port, "POST /enter", &origin, &token, "").await;
         let (_, cookie) = entered.split_once("set-cookie: ").expect("a cookie");
         let cookie = format!("Cookie: {}\r\n", cookie.split(';').next().expect("a pair"));
-        assert_eq!(status(&ask(port, "POST /enter", &origin, &word, "").await), "401");
+        assert_eq!(status(&ask(port, "POST /enter", &origin, &token, "").await), "401");
         assert_eq!(status(&ask(port, "GET /session", &cookie, "", "").await), "204");
         assert_eq!(status(&ask(port, "GET /nothing", &cookie, "", "").await), "404");
 
         // Without a daemon, the web UI shows an error instead of staying empty.
         let changes = ask(port, "GET /changes", &cookie, "", "\"trouble\":\"").await;
         assert!(changes.contains("event: "), "{changes}");
+    }
+
+    #[tokio::test]
+    async fn every_route_checks_the_cookie_and_the_origin_and_sends_the_security_headers() {
+        let (port, _, _running) = start().await;
+        let origin = format!("Origin: http://127.0.0.1:{port}\r\n");
+        let reads = ["GET /session", "GET /changes", "GET /history", "GET /logs", "GET /why", "GET /nothing"];
+        let writes = ["POST /plan", "POST /apply", "POST /update", "POST /session", "POST /enter"];
+        let cases = (reads.iter().chain(&writes).map(|line| (*line, origin.as_str(), 401)))
+            .chain(writes.map(|line| (line, "", 403)))
+            .chain([("GET /app.js", "", 200), ("GET /enter", "", 404)]);
+        for (line, headers, status) in cases {
+            let response = ask(port, line, headers, "", "").await;
+            assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{line}: {response}");
+            for header in
+                ["content-security-policy: default-src 'none'", "no-store", "no-referrer", "nosniff"]
+            {
+                assert!(response.contains(header), "{line}: {response}");
+            }
+        }
     }
 }

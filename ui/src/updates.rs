@@ -1,7 +1,8 @@
 //! A service's buttons: pause or resume its update, and roll it back.
 
 use super::error::HttpError;
-use super::reply::{self, Reply};
+use axum::body::Bytes;
+use axum::extract::State;
 use http::StatusCode;
 use rswarm_client::Client;
 use rswarm_proto::v1 as pb;
@@ -24,8 +25,8 @@ enum Button {
 }
 
 /// Performs the button's action, if the service still has the revision that the user saw.
-pub(super) async fn answer(mut client: Client, body: &[u8]) -> Result<Reply, HttpError> {
-    let Pressed { service, revision, button } = serde_json::from_slice(body).map_err(HttpError::invalid)?;
+pub(super) async fn press(State(mut client): State<Client>, body: Bytes) -> Result<StatusCode, HttpError> {
+    let Pressed { service, revision, button } = serde_json::from_slice(&body).map_err(HttpError::invalid)?;
     let found = client.services(std::slice::from_ref(&service)).await.map_err(anyhow::Error::from)?;
     if found.services.first().is_none_or(|found| found.revision != revision) {
         let message = "The service has changed in the meantime. Review it and try again.";
@@ -46,5 +47,5 @@ pub(super) async fn answer(mut client: Client, body: &[u8]) -> Result<Reply, Htt
             client.control.rollback_service(request).await?;
         }
     }
-    Ok(reply::done())
+    Ok(StatusCode::NO_CONTENT)
 }
