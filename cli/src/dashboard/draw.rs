@@ -1,77 +1,65 @@
-//! The lines of the screen, as a function of the state and the cluster.
+//! The screen, as a function of the state and the cluster.
 
 use super::rows::{List, Row};
 use super::state::{State, Typing};
 use crate::output::table::align;
+use crate::output::terminal::escape;
 use crate::output::units::rough;
 use crate::view_model::{DisplayStatus, Snapshot};
+use ratatui::Frame;
+use ratatui::style::Style;
+use ratatui::text::Line;
+use ratatui::widgets::Paragraph;
 use std::time::Duration;
 
 /// The number of lines around the rows: the cluster status, the tabs, the column headers and the footer.
 pub(super) const FRAME: usize = 4;
 
-/// The style of a line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Style {
-    Plain,
-    Bold,
-    Selected,
-    DisplayStatus(DisplayStatus),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Line {
-    pub(super) text: String,
-    pub(super) style: Style,
-}
-
-/// All lines of a screen with `width` columns and `height` lines.
+/// Draws the whole screen. Without `colors`, only symbols convey the status.
 pub(super) fn draw(
+    frame: &mut Frame,
     state: &State,
     rows: &[Row],
     snapshot: &Snapshot,
     now_ms: u64,
-    (width, height): (usize, usize),
-) -> Vec<Line> {
-    let line = |text: String, style| Line { text: text.chars().take(width).collect(), style };
+    colors: bool,
+) {
+    let (width, height) = (usize::from(frame.area().width), usize::from(frame.area().height));
     let available = height.saturating_sub(FRAME);
-    let (text, display_status) = header(snapshot, now_ms);
-    let mut lines = vec![line(text, Style::DisplayStatus(display_status)), line(tabs(state), Style::Plain)];
-    match &state.text {
-        Some(text) => {
-            lines.push(line(text.heading(), Style::Bold));
-            lines.extend(
-                text.rows(width, available).into_iter().map(|text| Line { text, style: Style::Plain }),
-            );
-        }
-        None => {
-            let selected = state.selected_index(rows);
-            // Only the rows near the selection need to be aligned.
-            let first = (selected + 1).saturating_sub(available);
-            let visible = &rows[first.min(rows.len())..(first + available).min(rows.len())];
-            // Task errors may contain arbitrary characters.
-            let is_unsafe = |next: char| next.is_control() && next != '\t';
-            let row =
-                |row: &Row| format!("\n{} {}", sign(row.display_status), row.text.replace(is_unsafe, " "));
-            let table: String = visible.iter().map(row).collect();
-            let table = align(&format!("  {}{table}", state.list.columns()));
-            let mut aligned = table.lines().map(str::to_owned);
-            lines.push(line(aligned.next().unwrap_or_default(), Style::Bold));
-            lines.extend(aligned.zip(visible).enumerate().map(|(index, (text, row))| {
-                let is_selected = first + index == selected;
-                line(
-                    text,
-                    if is_selected { Style::Selected } else { Style::DisplayStatus(row.display_status) },
-                )
-            }));
-            if rows.is_empty() {
-                lines.push(line(nothing(state, snapshot).to_owned(), Style::Plain));
-            }
+    let line = |text: &str, style| Line::styled(escape(text), style);
+    let color = |status| match status {
+        DisplayStatus::Bad if colors => Style::new().red(),
+        DisplayStatus::Waiting if colors => Style::new().yellow(),
+        DisplayStatus::Busy if colors => Style::new().cyan(),
+        _ => Style::new(),
+    };
+    let (text, status) = header(snapshot, now_ms);
+    let mut lines = vec![line(&text, color(status)), line(&tabs(state), Style::new())];
+    if let Some(text) = &state.text {
+        lines.push(line(&text.heading(), Style::new().bold()));
+        lines.extend(text.rows(width, available).iter().map(|text| line(text, Style::new())));
+    } else {
+        let selected = state.selected_index(rows);
+        // Only the rows near the selection need to be aligned.
+        let first = (selected + 1).saturating_sub(available);
+        let visible = &rows[first.min(rows.len())..(first + available).min(rows.len())];
+        // Task errors may have several lines.
+        let is_unsafe = |next: char| next.is_control() && next != '\t';
+        let row = |row: &Row| format!("\n{} {}", sign(row.display_status), row.text.replace(is_unsafe, " "));
+        let table: String = visible.iter().map(row).collect();
+        let table = align(&format!("  {}{table}", state.list.columns()));
+        let styles = (first..).zip(visible).map(|(index, row)| {
+            if index == selected { Style::new().reversed() } else { color(row.display_status) }
+        });
+        let styles = std::iter::once(Style::new().bold()).chain(styles);
+        lines.extend(table.lines().zip(styles).map(|(text, style)| line(text, style)));
+        if rows.is_empty() {
+            lines.push(line(nothing(state, snapshot), Style::new()));
         }
     }
-    lines.resize(height.saturating_sub(1), line(String::new(), Style::Plain));
-    lines.push(line(footer(state), Style::Plain));
-    lines
+    lines.resize(height.saturating_sub(1), Line::default());
+    lines.push(line(&footer(state), Style::new()));
+    frame.render_widget(Paragraph::new(lines), frame.area());
 }
 
 /// The cluster's status line.

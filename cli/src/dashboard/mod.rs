@@ -16,21 +16,20 @@ mod tests;
 mod text;
 
 use crate::output::units::now_ms;
-use crate::task::exec::window;
 use crate::view_model::{Responses, Snapshot};
 use crate::{Context, Failure};
 use anyhow::{Context as _, Result};
 use draw::{FRAME, draw};
 use fetch::Fetch;
+use ratatui::crossterm::event::Event;
 use rswarm_client::Ages;
 use screen::Screen;
 use state::{Action, State};
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
-/// How often ages are refreshed. Only lines that differ are redrawn.
+/// How often ages are refreshed.
 const AGE_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Show a live terminal dashboard of problems, services, tasks, nodes and logs
@@ -50,20 +49,16 @@ impl Dashboard {
         let (sender, mut snapshots) = watch::channel(Snapshot::default());
         tokio::spawn(fetch::watch_snapshots(client.clone(), ages, sender));
         let mut fetch = Fetch::new(client);
-        let mut resized = signal(SignalKind::window_change()).context("cannot watch the terminal's size")?;
-        let mut screen = Screen::enter(cx.colors).context("cannot use the terminal")?;
-        let mut keys = keys::listen().context("cannot read keys")?;
+        let mut screen = Screen::enter().context("cannot use the terminal")?;
+        let mut events = keys::listen().context("cannot read keys")?;
         let mut state = State::default();
         loop {
-            let size = window();
-            let size = (size.columns as usize, size.rows as usize);
-            let (rows, lines) = {
+            let (rows, area) = {
                 let snapshot = snapshots.borrow_and_update();
                 let rows = state.rows(&snapshot, now_ms());
-                let lines = draw(&state, &rows, &snapshot, now_ms(), size);
-                (rows, lines)
+                let area = screen.draw(|frame| draw(frame, &state, &rows, &snapshot, now_ms(), cx.colors))?;
+                (rows, area)
             };
-            screen.show(lines, cx.out.raw())?;
             tokio::select! {
                 changed = snapshots.changed() => changed.context("the cluster watcher stopped")?,
                 lines = fetch.next() => {
@@ -71,11 +66,12 @@ impl Dashboard {
                         text.add(lines);
                     }
                 }
-                _ = resized.recv() => screen.clear(),
                 () = tokio::time::sleep(AGE_REFRESH_INTERVAL) => {}
-                key = keys.recv() => {
-                    let Some(key) = key else { return Ok(()) };
-                    match state.press(key, &rows, (size.0, size.1.saturating_sub(FRAME))) {
+                event = events.recv() => {
+                    // Any other event, such as a resize, only causes a redraw.
+                    let Event::Key(key) = event.context("cannot read keys")? else { continue };
+                    let size = (usize::from(area.width), usize::from(area.height).saturating_sub(FRAME));
+                    match state.press(key, &rows, size) {
                         Action::None => {}
                         Action::Explain(kind, id) => fetch.explain(kind, id),
                         Action::Follow(id) => fetch.follow(id),

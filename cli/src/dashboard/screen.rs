@@ -1,89 +1,46 @@
-//! The terminal. Only lines that have changed are written, so a quiet cluster sends nothing over a slow connection.
+//! The terminal. Ratatui writes only the cells that have changed, which suits a slow connection.
 
-use super::draw::{Line, Style};
-use crate::task::exec::Raw;
-use crate::view_model::DisplayStatus;
-use std::fmt::Write as _;
-use std::io::{self, Write};
+use crate::task::exec::{Raw, window};
+use ratatui::backend::CrosstermBackend;
+use ratatui::crossterm::terminal::{EnterAlternateScreen, LeaveAlternateScreen};
+use ratatui::crossterm::{cursor, execute};
+use ratatui::layout::Rect;
+use ratatui::{DefaultTerminal, Frame, Terminal, TerminalOptions, Viewport};
+use std::io;
+use std::mem::ManuallyDrop;
 
 /// Holds the terminal in raw mode on the alternate screen until dropped.
 pub(super) struct Screen {
-    shown: Vec<Line>,
-    colors: bool,
+    /// Its destructor panics if the terminal has hung up.
+    terminal: ManuallyDrop<DefaultTerminal>,
     _raw: Raw,
 }
 
 impl Screen {
     /// Takes over the terminal. Returns `None` if there is no terminal.
-    pub(super) fn enter(colors: bool) -> Option<Self> {
-        let raw = Raw::enter()?;
-        // Switch to the alternate screen, so that the previous content is restored on exit, and hide the cursor.
-        print("\x1b[?1049h\x1b[?25l");
-        Some(Self { shown: Vec::new(), colors, _raw: raw })
+    pub(super) fn enter() -> Option<Self> {
+        // A fixed viewport, because a serial console reports a size of zero and `window` has a default for that.
+        let options = TerminalOptions { viewport: Viewport::Fixed(Rect::ZERO) };
+        let terminal = Terminal::with_options(CrosstermBackend::new(io::stdout()), options).ok()?;
+        let screen = Self { terminal: ManuallyDrop::new(terminal), _raw: Raw::enter()? };
+        execute!(io::stdout(), EnterAlternateScreen).ok()?;
+        Some(screen)
     }
 
-    /// Forgets the displayed lines after the terminal was resized.
-    pub(super) fn clear(&mut self) {
-        self.shown.clear();
-        print("\x1b[2J");
-    }
-
-    pub(super) fn show(&mut self, lines: Vec<Line>, out: &mut dyn Write) -> io::Result<()> {
-        let text = changes(&self.shown, &lines, self.colors);
-        self.shown = lines;
-        if text.is_empty() {
-            return Ok(());
+    /// Draws a frame at the terminal's current size, and returns its area.
+    pub(super) fn draw(&mut self, render: impl FnOnce(&mut Frame)) -> io::Result<Rect> {
+        let size = window();
+        let area = Rect::new(0, 0, size.columns as u16, size.rows as u16);
+        if area != self.terminal.get_frame().area() {
+            self.terminal.resize(area)?;
         }
-        out.write_all(text.as_bytes())?;
-        out.flush()
+        self.terminal.draw(render).map(|_| area)
     }
 }
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        print("\x1b[?25h\x1b[?1049l");
-    }
-}
-
-/// Writes to the terminal. If it is gone, there is nothing to restore.
-fn print(text: &str) {
-    let mut out = io::stdout();
-    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
-}
-
-/// The output that updates a terminal from the lines `before` to the lines `after`.
-fn changes(before: &[Line], after: &[Line], colors: bool) -> String {
-    let mut text = String::new();
-    for (index, line) in after.iter().enumerate().filter(|(index, line)| before.get(*index) != Some(*line)) {
-        // Writing to a string cannot fail.
-        let _ = write!(text, "\x1b[{};1H{}{}\x1b[0m\x1b[K", index + 1, style(line.style, colors), line.text);
-    }
-    text
-}
-
-fn style(style: Style, colors: bool) -> &'static str {
-    match style {
-        Style::Bold => "\x1b[1m",
-        Style::Selected => "\x1b[7m",
-        Style::DisplayStatus(DisplayStatus::Bad) if colors => "\x1b[31m",
-        Style::DisplayStatus(DisplayStatus::Waiting) if colors => "\x1b[33m",
-        Style::DisplayStatus(DisplayStatus::Busy) if colors => "\x1b[36m",
-        Style::DisplayStatus(_) | Style::Plain => "",
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_changed_lines_are_written() {
-        let line = |text: &str, style| Line { text: text.into(), style };
-        let before = [line("a", Style::Plain), line("b", Style::Selected)];
-        let after = [line("a", Style::Plain), line("b", Style::DisplayStatus(DisplayStatus::Bad))];
-        assert_eq!(changes(&before, &before, true), "");
-        assert_eq!(changes(&before, &after, true), "\x1b[2;1H\x1b[31mb\x1b[0m\x1b[K");
-        assert_eq!(changes(&before, &after, false), "\x1b[2;1Hb\x1b[0m\x1b[K");
-        assert_eq!(changes(&[], &after, false).matches("\x1b[K").count(), 2);
+        // If the terminal is gone, there is nothing to restore.
+        let _ = execute!(io::stdout(), cursor::Show, LeaveAlternateScreen);
     }
 }

@@ -1,9 +1,10 @@
 //! The dashboard's state and key handling. Key bindings follow k9s where they apply.
 
-use super::keys::Key;
+use super::keys::navigate;
 use super::rows::{List, Row, rows};
 use super::text::Text;
 use crate::view_model::{DisplayStatus, Snapshot};
+use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 pub(super) const HELP: &str = "\
 1 2 3 4 5    problems, services, tasks, nodes, events; also `:tasks` and so on
@@ -81,19 +82,27 @@ impl State {
     }
 
     /// Handles a key. `rows` are those of the list, and `size` is the width and height available for them.
-    pub(super) fn press(&mut self, key: Key, rows: &[Row], size: (usize, usize)) -> Action {
-        if key == Key::CtrlC {
-            return Action::Quit;
-        }
+    pub(super) fn press(&mut self, key: KeyEvent, rows: &[Row], size: (usize, usize)) -> Action {
+        let key = match key.code {
+            code if !key.modifiers.contains(KeyModifiers::CONTROL) => code,
+            KeyCode::Char('c') => return Action::Quit,
+            // Some terminals send this for Backspace.
+            KeyCode::Char('h') => KeyCode::Backspace,
+            KeyCode::Char('z') if self.typing.is_none() && self.text.is_none() => {
+                self.only_bad = !self.only_bad;
+                return Action::None;
+            }
+            _ => return Action::None,
+        };
         if self.typing.is_some() {
             self.type_in(key);
             return Action::None;
         }
         if let Some(text) = &mut self.text {
             match key {
-                Key::Char('/') => self.typing = Some(Typing::Filter),
-                Key::Escape if !text.filter.is_empty() => text.filter.clear(),
-                Key::Escape | Key::Char('q') => {
+                KeyCode::Char('/') => self.typing = Some(Typing::Filter),
+                KeyCode::Esc if !text.filter.is_empty() => text.filter.clear(),
+                KeyCode::Esc | KeyCode::Char('q') => {
                     self.text = None;
                     return Action::Stop;
                 }
@@ -103,53 +112,52 @@ impl State {
         }
         let index = self.selected_index(rows);
         let last = rows.len().saturating_sub(1);
-        if let Some(index) = key.moved(index, last, size.1) {
+        if let Some(index) = navigate(key, index, last, size.1) {
             self.selected = (index, rows.get(index).map(|row| row.id.clone()).unwrap_or_default());
             return Action::None;
         }
         match key {
-            Key::Char('q') => return Action::Quit,
-            Key::Char('/') => self.typing = Some(Typing::Filter),
-            Key::Char(':') => self.typing = Some(Typing::Jump(String::new())),
-            Key::Char('?') => self.text = Some(Text::whole("Keys", HELP)),
-            Key::Char(digit @ '1'..='5') => self.show(List::ALL[digit as usize - '1' as usize], None),
-            Key::CtrlZ => self.only_bad = !self.only_bad,
-            Key::Escape => self.back(),
+            KeyCode::Char('q') => return Action::Quit,
+            KeyCode::Char('/') => self.typing = Some(Typing::Filter),
+            KeyCode::Char(':') => self.typing = Some(Typing::Jump(String::new())),
+            KeyCode::Char('?') => self.text = Some(Text::whole("Keys", HELP)),
+            KeyCode::Char(digit @ '1'..='5') => self.show(List::ALL[digit as usize - '1' as usize], None),
+            KeyCode::Esc => self.back(),
             _ => return rows.get(index).map_or(Action::None, |row| self.act(key, row)),
         }
         Action::None
     }
 
     /// Handles a key that acts on the selected row.
-    fn act(&mut self, key: Key, row: &Row) -> Action {
+    fn act(&mut self, key: KeyCode, row: &Row) -> Action {
         let Row { kind, id, name, whole, previous, .. } = row;
         match (key, *kind) {
             // An event's object may no longer exist, but the event itself can still be shown.
-            (Key::Enter, _) if self.list == List::Events => {
+            (KeyCode::Enter, _) if self.list == List::Events => {
                 self.text = Some(Text::whole("Event", whole));
                 Action::None
             }
-            (Key::Enter | Key::Char('w' | 'd'), "") if !whole.is_empty() => {
+            (KeyCode::Enter | KeyCode::Char('w' | 'd'), "") if !whole.is_empty() => {
                 self.text = Some(Text::whole("Problem", whole));
                 Action::None
             }
-            (Key::Enter, "service" | "node") => {
+            (KeyCode::Enter, "service" | "node") => {
                 self.show(List::Tasks, Some((id.clone(), name.clone())));
                 Action::None
             }
-            (Key::Enter | Key::Char('w' | 'd'), "service" | "node" | "task") => {
+            (KeyCode::Enter | KeyCode::Char('w' | 'd'), "service" | "node" | "task") => {
                 self.text = Some(Text::waiting(format!("Why {name}")));
                 Action::Explain(kind, id.clone())
             }
-            (Key::Char('l'), "service" | "task") => {
+            (KeyCode::Char('l'), "service" | "task") => {
                 self.text = Some(Text::following(format!("Logs of {name}")));
                 Action::Follow(id.clone())
             }
-            (Key::Char('u'), "service" | "node" | "task") => {
+            (KeyCode::Char('u'), "service" | "node" | "task") => {
                 self.text = Some(Text::waiting(format!("Resource usage of {name} over the last hour")));
                 Action::Measure(kind, id.clone())
             }
-            (Key::Char('p'), "task") if !previous.is_empty() => {
+            (KeyCode::Char('p'), "task") if !previous.is_empty() => {
                 self.text = Some(Text::following(format!("Logs of {name} before it was replaced")));
                 Action::Follow(previous.clone())
             }
@@ -173,22 +181,22 @@ impl State {
         }
     }
 
-    fn type_in(&mut self, key: Key) {
+    fn type_in(&mut self, key: KeyCode) {
         let typed = match (&mut self.typing, &mut self.text) {
             (Some(Typing::Jump(name)), _) => name,
             (_, Some(text)) => &mut text.filter,
             _ => &mut self.filter,
         };
         match key {
-            Key::Char(next) => typed.push(next),
-            Key::Backspace => {
+            KeyCode::Char(next) => typed.push(next),
+            KeyCode::Backspace => {
                 typed.pop();
             }
-            Key::Escape => {
+            KeyCode::Esc => {
                 typed.clear();
                 self.typing = None;
             }
-            Key::Enter => {
+            KeyCode::Enter => {
                 if let Some(Typing::Jump(name)) = self.typing.take() {
                     let named = |list: &&List| !name.is_empty() && list.name().starts_with(&name);
                     if let Some(list) = List::ALL.iter().find(named) {

@@ -1,7 +1,11 @@
-use super::keys::Key;
 use super::*;
 use crate::view_model::{Cluster, DisplayStatus, Event, Node, Problem, Service, Task};
 use expect_test::expect;
+use ratatui::Terminal;
+use ratatui::backend::TestBackend;
+use ratatui::buffer::Buffer;
+use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
+use ratatui::style::{Color, Modifier};
 
 const NOW: u64 = 1_795_216_027_000;
 
@@ -85,16 +89,40 @@ fn picture() -> Snapshot {
 }
 
 /// The dashboard after these keys, on a small screen.
-fn shown(state: &mut State, keys: &[Key]) -> (String, Action) {
+fn shown(state: &mut State, keys: &[KeyCode]) -> (String, Action) {
     let (snapshot, size) = (picture(), (70, 8));
     let mut act = Action::None;
     for key in keys {
         let rows = state.rows(&snapshot, NOW);
-        act = state.press(*key, &rows, (size.0, size.1 - FRAME));
+        act = state.press((*key).into(), &rows, (size.0, size.1 - FRAME));
     }
-    let lines = draw(state, &state.rows(&snapshot, NOW), &snapshot, NOW, size);
-    assert_eq!(lines.len(), size.1);
-    (lines.into_iter().map(|line| line.text + "\n").collect(), act)
+    let buffer = render(state, &snapshot, (size.0 as u16, size.1 as u16), true);
+    let lines = buffer.content.chunks(size.0).map(|cells| cells.iter().map(|cell| cell.symbol()).collect());
+    (lines.map(|line: String| format!("{}\n", line.trim_end())).collect(), act)
+}
+
+fn render(state: &State, snapshot: &Snapshot, (width, height): (u16, u16), colors: bool) -> Buffer {
+    let mut terminal = Terminal::new(TestBackend::new(width, height)).expect("a terminal");
+    let rows = state.rows(snapshot, NOW);
+    let frame = terminal.draw(|frame| draw(frame, state, &rows, snapshot, NOW, colors));
+    frame.expect("a frame").buffer.clone()
+}
+
+#[test]
+fn the_selection_is_marked_with_or_without_colors() {
+    for (colors, warning) in [(true, Color::Yellow), (false, Color::Reset)] {
+        let buffer = render(&State::default(), &picture(), (70, 8), colors);
+        assert_eq!((buffer[(0, 3)].modifier, buffer[(0, 4)].fg), (Modifier::REVERSED, warning));
+    }
+}
+
+#[test]
+fn the_status_line_cannot_control_the_terminal() {
+    let mut snapshot = picture();
+    snapshot.cluster.problem = "\x1b[2J\u{202e}".into();
+    let buffer = render(&State::default(), &snapshot, (70, 8), true);
+    let text: String = buffer.content.iter().map(|cell| cell.symbol()).collect();
+    assert!(text.starts_with("✖ Cluster unavailable: \\u001b[2J\\u202e "), "{text}");
 }
 
 #[test]
@@ -112,7 +140,7 @@ fn the_first_screen_says_what_is_wrong_and_since_when() {
 
 #[test]
 fn tasks_show_why_they_wait_and_cannot_control_the_terminal() {
-    let (text, _) = shown(&mut State::default(), &[Key::Char('3')]);
+    let (text, _) = shown(&mut State::default(), &[KeyCode::Char('3')]);
     expect![[r#"
         ✖ 2 problems
          1 problems  2 services [3 tasks] 4 nodes  5 events
@@ -129,64 +157,66 @@ fn tasks_show_why_they_wait_and_cannot_control_the_terminal() {
 #[test]
 fn keys_lead_from_a_problem_to_its_task_and_back() {
     let mut state = State::default();
-    let (text, _) = shown(&mut state, &[Key::Enter]);
+    let (text, _) = shown(&mut state, &[KeyCode::Enter]);
     assert!(text.contains("[3 tasks]") && text.contains(" of web"), "{text}");
-    let (text, act) = shown(&mut state, &[Key::Down, Key::Char('l')]);
+    let (text, act) = shown(&mut state, &[KeyCode::Down, KeyCode::Char('l')]);
     assert_eq!(act, Action::Follow("t1".into()));
     assert!(text.contains("Logs of web.1"), "{text}");
-    let (_, act) = shown(&mut state, &[Key::Escape]);
+    let (_, act) = shown(&mut state, &[KeyCode::Esc]);
     assert_eq!(act, Action::Stop);
-    let (_, act) = shown(&mut state, &[Key::Char('w')]);
+    let (_, act) = shown(&mut state, &[KeyCode::Char('w')]);
     assert_eq!(act, Action::Explain("task", "t1".into()), "the selection stays");
-    let (text, _) = shown(&mut state, &[Key::Escape, Key::Escape, Key::Escape]);
+    let (text, _) = shown(&mut state, &[KeyCode::Esc, KeyCode::Esc, KeyCode::Esc]);
     assert!(text.contains("[1 problems]"), "{text}");
 }
 
 #[test]
 fn rows_can_be_searched_and_lists_be_named() {
     let mut state = State::default();
-    let typed = |text: &str| text.chars().map(Key::Char).collect::<Vec<_>>();
-    let (text, _) = shown(&mut state, &[typed(":serv"), vec![Key::Enter]].concat());
+    let typed = |text: &str| text.chars().map(KeyCode::Char).collect::<Vec<_>>();
+    let (text, _) = shown(&mut state, &[typed(":serv"), vec![KeyCode::Enter]].concat());
     assert!(text.contains("[2 services]") && text.contains("● db"), "{text}");
     let (text, _) = shown(&mut state, &typed("/web"));
     assert!(text.contains("✖ web") && !text.contains("● db") && text.ends_with("/web\n"), "{text}");
-    let (text, _) = shown(&mut state, &[Key::Escape, Key::CtrlZ]);
+    shown(&mut state, &[KeyCode::Esc]);
+    state.press(KeyEvent::new(KeyCode::Char('z'), KeyModifiers::CONTROL), &[], (70, 4));
+    let (text, _) = shown(&mut state, &[]);
     assert!(text.contains("✖ web") && !text.contains("● db"), "{text}");
-    assert_eq!(shown(&mut state, &[Key::Char('q')]).1, Action::Quit);
+    assert_eq!(shown(&mut state, &[KeyCode::Char('q')]).1, Action::Quit);
 }
 
 #[test]
 fn a_problem_that_is_longer_than_its_line_is_shown_whole_with_its_cure() {
-    let (text, act) = shown(&mut State::default(), &[Key::Down, Key::Enter]);
+    let (text, act) = shown(&mut State::default(), &[KeyCode::Down, KeyCode::Enter]);
     assert_eq!(act, Action::None);
     assert!(text.contains("because only two of three ans\nwer\n"), "{text}");
-    let (text, _) = shown(&mut State::default(), &[Key::Down, Key::Enter, Key::End]);
+    let (text, _) = shown(&mut State::default(), &[KeyCode::Down, KeyCode::Enter, KeyCode::End]);
     assert!(text.contains("1. on two: rswarm start"), "{text}");
 }
 
 #[test]
 fn the_last_event_comes_first_and_cannot_control_the_terminal() {
     let mut state = State::default();
-    let (text, _) = shown(&mut state, &[Key::Char('5')]);
+    let (text, _) = shown(&mut state, &[KeyCode::Char('5')]);
     let events: Vec<&str> = text.lines().filter(|line| line.contains("container ")).collect();
     assert!(events[0].contains("3 minutes") && events[0].contains("container die"), "{text}");
     assert!(events[1].contains("container create"), "{text}");
-    let (text, _) = shown(&mut state, &[Key::Enter]);
+    let (text, _) = shown(&mut state, &[KeyCode::Enter]);
     assert!(text.contains("\nexitCode=1\nerror=out of memory\n"), "{text}");
-    let (_, act) = shown(&mut state, &[Key::Escape, Key::Char('l')]);
+    let (_, act) = shown(&mut state, &[KeyCode::Esc, KeyCode::Char('l')]);
     assert_eq!(act, Action::Follow("t1".into()));
 }
 
 #[test]
 fn the_use_of_a_node_is_a_key_away() {
-    let (text, act) = shown(&mut State::default(), &[Key::Char('4'), Key::Char('u')]);
+    let (text, act) = shown(&mut State::default(), &[KeyCode::Char('4'), KeyCode::Char('u')]);
     assert_eq!(act, Action::Measure("node", "n1".into()));
     assert!(text.contains("Resource usage of one over the last hour"), "{text}");
 }
 
 #[test]
 fn the_output_of_the_failed_task_before_a_running_one_is_a_key_away() {
-    let (text, act) = shown(&mut State::default(), &[Key::Char('3'), Key::Down, Key::Char('p')]);
+    let (text, act) = shown(&mut State::default(), &[KeyCode::Char('3'), KeyCode::Down, KeyCode::Char('p')]);
     assert_eq!(act, Action::Follow("t0".into()));
     assert!(text.contains("Logs of web.1 before it was replaced"), "{text}");
 }

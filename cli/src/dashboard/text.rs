@@ -1,7 +1,10 @@
 //! A text view that replaces the list: an explanation, task logs, or help.
 
-use super::keys::Key;
+use super::keys::navigate;
+use crate::output::terminal::escape;
+use ratatui::crossterm::event::KeyCode;
 use std::collections::VecDeque;
+use unicode_width::UnicodeWidthChar as _;
 
 /// The maximum number of lines retained.
 const LINES_MAX: usize = 5_000;
@@ -61,7 +64,7 @@ impl Text {
     fn end(&self, (width, height): (usize, usize)) -> usize {
         let mut available = height;
         let last = self.found().rev().take_while(|line| {
-            let rows = line.chars().count().div_ceil(width.max(1)).max(1);
+            let rows = wrapped(line, width).len();
             let fits = rows <= available;
             available = available.saturating_sub(rows);
             fits
@@ -71,13 +74,13 @@ impl Text {
     }
 
     /// Handles a key, given the screen's width and height.
-    pub(super) fn press(&mut self, key: Key, size: (usize, usize)) {
+    pub(super) fn press(&mut self, key: KeyCode, size: (usize, usize)) {
         let end = self.end(size);
         let top = if self.follows { end } else { self.top };
-        let Some(top) = key.moved(top, end, size.1) else { return };
+        let Some(top) = navigate(key, top, end, size.1) else { return };
         self.top = top;
         // Scrolling to the end resumes following.
-        self.follows = self.top == end && !matches!(key, Key::Up | Key::PageUp | Key::Home);
+        self.follows = self.top == end && !matches!(key, KeyCode::Up | KeyCode::PageUp | KeyCode::Home);
     }
 
     /// The visible rows for a screen of this size. Long lines wrap onto several.
@@ -94,16 +97,23 @@ impl Text {
     }
 }
 
-/// Wraps a line at `width` characters.
+/// Wraps a line at `width` columns.
 fn wrapped(line: &str, width: usize) -> Vec<String> {
-    let all: Vec<char> = line.chars().collect();
-    match all.is_empty() {
-        true => vec![String::new()],
-        false => all.chunks(width.max(1)).map(|chunk| chunk.iter().collect()).collect(),
+    let (mut rows, mut row, mut used) = (Vec::new(), String::new(), 0);
+    for next in line.chars() {
+        let columns = next.width().unwrap_or(0);
+        if used + columns > width && used > 0 {
+            rows.push(std::mem::take(&mut row));
+            used = 0;
+        }
+        row.push(next);
+        used += columns;
     }
+    rows.push(row);
+    rows
 }
 
-/// Strips control characters and escape sequences.
+/// Strips the colors and other terminal controls that logs often contain, and escapes whatever else is unsafe.
 fn plain(line: &str) -> String {
     let (mut text, mut chars) = (String::new(), line.chars());
     while let Some(next) = chars.next() {
@@ -124,7 +134,7 @@ fn plain(line: &str) -> String {
             next => text.push(next),
         }
     }
-    text
+    escape(&text)
 }
 
 #[cfg(test)]
@@ -139,6 +149,7 @@ mod tests {
     fn output_cannot_control_the_terminal() {
         assert_eq!(plain("\x1b[1;31mred\x1b[0m \x1b]0;title\x07end\r\x08\tx"), "red end    x");
         assert_eq!(plain("\x1b[2J\x1b"), "");
+        assert_eq!(plain("a\u{202e}b"), "a\\u202eb");
     }
 
     #[test]
@@ -146,10 +157,10 @@ mod tests {
         let mut text = Text::following("Logs".into());
         text.add(numbered(10));
         assert_eq!(text.rows(80, 3), ["7", "8", "9"]);
-        text.press(Key::Up, (80, 3));
+        text.press(KeyCode::Up, (80, 3));
         text.add(["new".to_owned()]);
         assert_eq!(text.rows(80, 3), ["6", "7", "8"]);
-        text.press(Key::End, (80, 3));
+        text.press(KeyCode::End, (80, 3));
         text.add(["newer".to_owned()]);
         assert_eq!(text.rows(80, 3), ["9", "new", "newer"]);
     }
@@ -159,12 +170,13 @@ mod tests {
         let text = Text::whole("Why", "abcdef\n\ngh");
         assert_eq!(text.rows(4, 3), ["abcd", "ef", ""]);
         assert_eq!(text.rows(4, 9), ["abcd", "ef", "", "gh"]);
+        assert_eq!(wrapped("a日本語", 4), ["a日", "本語"]);
     }
 
     #[test]
     fn the_end_of_long_lines_can_be_reached() {
         let mut text = Text::whole("Why", "abcdefgh\nijklmnop\nqr");
-        text.press(Key::End, (4, 3));
+        text.press(KeyCode::End, (4, 3));
         assert_eq!(text.rows(4, 3), ["ijkl", "mnop", "qr"]);
     }
 
@@ -176,7 +188,7 @@ mod tests {
         assert_eq!(text.rows(80, 3), ["17", "18", "19"]);
         text.add(["20".to_owned(), "21".to_owned()]);
         assert_eq!(text.rows(80, 3), ["18", "19", "21"]);
-        text.press(Key::Home, (80, 3));
+        text.press(KeyCode::Home, (80, 3));
         assert_eq!(text.rows(80, 3), ["1", "10", "11"]);
         assert_eq!(text.heading(), "Logs, only lines with “1”");
     }

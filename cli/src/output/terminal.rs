@@ -1,7 +1,6 @@
 //! The one place where text is made safe for a terminal. Specs, labels and containers supply much of what commands
 //! print, and an escape sequence in it could rewrite the screen.
 
-use std::fmt::Write as _;
 use std::io::{self, Write};
 
 /// The colors in the output.
@@ -49,22 +48,32 @@ impl<W: Write> Output<W> {
     }
 }
 
+/// The text as an [`Output`] without colors writes it, for a screen that is drawn by other means.
+pub fn escape(text: &str) -> String {
+    escape_with(text, false)
+}
+
+fn escape_with(text: &str, colors: bool) -> String {
+    let mut safe = String::with_capacity(text.len());
+    for c in text.chars() {
+        let is_bidi = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        match MARKS.iter().find(|(mark, _)| *mark == c).filter(|_| colors) {
+            Some((_, sequence)) => safe.push_str(sequence),
+            None if is_bidi || c.is_control() && !matches!(c, '\n' | '\t') => {
+                safe.push_str(&format!("\\u{:04x}", u32::from(c)));
+            }
+            None => safe.push(c),
+        }
+    }
+    safe
+}
+
 impl<W: Write> Write for Output<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.verbatim {
             return self.inner.write(bytes);
         }
-        let mut safe = String::with_capacity(bytes.len());
-        for c in String::from_utf8_lossy(bytes).chars() {
-            let is_bidi = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-            match MARKS.iter().find(|(mark, _)| *mark == c).filter(|_| self.colors) {
-                Some((_, sequence)) => safe.push_str(sequence),
-                None if is_bidi || c.is_control() && !matches!(c, '\n' | '\t') => {
-                    write!(safe, "\\u{:04x}", u32::from(c)).map_err(io::Error::other)?;
-                }
-                None => safe.push(c),
-            }
-        }
+        let safe = escape_with(&String::from_utf8_lossy(bytes), self.colors);
         self.inner.write_all(safe.as_bytes()).map(|()| bytes.len())
     }
 
