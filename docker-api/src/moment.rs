@@ -2,12 +2,7 @@
 
 use crate::Failure;
 use rswarm_formats::short::parse_moment;
-use std::time::{SystemTime, UNIX_EPOCH};
-
-/// Now, in milliseconds since the Unix epoch.
-pub(crate) fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
-}
+pub(crate) use rswarm_system::wall_clock::now_ms;
 
 /// A time in milliseconds since the Unix epoch; 0 if the client gives none.
 pub(crate) fn moment(text: &str) -> Result<u64, Failure> {

@@ -10,6 +10,7 @@ use rswarm_formats::docker::node::host;
 use rswarm_formats::short::rfc3339;
 use rswarm_proto::v1::container::State;
 use rswarm_proto::v1::status_response::State as Membership;
+use rswarm_system::platform::architecture;
 use serde_json::{Value as Json, json};
 
 /// Kernel features, with the cgroup controller that each needs. Clients warn about those that are missing.
@@ -180,13 +181,4 @@ pub(crate) async fn auth(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
 /// There are no plugins.
 pub(crate) fn plugins() -> Reply {
     Reply::json(&json!([]))
-}
-
-/// Docker's name for this binary's architecture.
-fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
 }

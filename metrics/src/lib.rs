@@ -25,8 +25,9 @@ use machine::Machine;
 use recent::Recent;
 use rswarm_client::{Client, Container, Error};
 use rswarm_proto::v1 as pb;
+use rswarm_system::wall_clock::now_ms;
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 use text::{Format, Part, Text};
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
@@ -106,11 +107,6 @@ impl Containers {
         let all = containers.into_iter().map(Container::new).collect::<Result<_, _>>()?;
         Ok(Self { all, node, hostname, http: http.unwrap_or_default() })
     }
-}
-
-/// Milliseconds since the Unix epoch.
-fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
 impl Facts {

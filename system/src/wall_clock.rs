@@ -23,6 +23,11 @@ pub fn now() -> SystemTime {
     shifted(SystemTime::now(), file.as_ref().and_then(offset_ms).unwrap_or(0))
 }
 
+/// [`now`] in milliseconds since the Unix epoch.
+pub fn now_ms() -> u64 {
+    now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+}
+
 /// Whether the kernel reports the clock as synchronized with a time server. For lab nodes, this is unknown.
 pub fn is_synchronized() -> bool {
     if std::env::var_os(VARIABLE).is_some() {

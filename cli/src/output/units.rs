@@ -2,41 +2,52 @@
 
 pub use rswarm_formats::short::{cpus, duration, long_time, memory, rfc3339, rough, size};
 pub use rswarm_formats::short::{parse_bytes, parse_cpus, parse_duration};
+pub use rswarm_system::wall_clock::now_ms;
+
+use jiff::Timestamp;
+use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
+use std::time::Duration;
 
 /// Parses a time or a duration before `now_ms`, into milliseconds since the Unix epoch. A time without a zone is local.
 ///
 /// # Errors
 /// If the text is neither.
 pub fn parse_moment(text: &str, now_ms: u64) -> Result<u64, String> {
-    use chrono::{DateTime, Local, TimeZone as _};
     rswarm_formats::short::parse_moment_in(text, now_ms, |wall_ms| {
-        let wall = i64::try_from(wall_ms)
-            .ok()
-            .and_then(DateTime::from_timestamp_millis)
-            .unwrap_or_default()
-            .naive_utc();
-        // A local time that a daylight saving transition skips has no offset of its own.
-        let offset = Local.offset_from_local_datetime(&wall).earliest();
-        offset.unwrap_or_else(|| Local.offset_from_utc_datetime(&wall)).local_minus_utc()
+        offset_seconds(&TimeZone::system(), wall_ms)
     })
 }
 
-use std::time::Duration;
+/// The zone's offset from UTC at a local time, which is given as if it were in UTC.
+fn offset_seconds(zone: &TimeZone, wall_ms: u64) -> i32 {
+    let wall = Timestamp::from_nanosecond(i128::from(wall_ms) * 1_000_000).unwrap_or(Timestamp::MAX);
+    match zone.to_ambiguous_timestamp(Offset::UTC.to_datetime(wall)).offset() {
+        AmbiguousOffset::Unambiguous { offset } | AmbiguousOffset::Fold { before: offset, .. } => offset,
+        // A local time that a daylight saving transition skips has no offset of its own.
+        AmbiguousOffset::Gap { .. } => zone.to_offset(wall),
+    }
+    .seconds()
+}
 
 /// A rough age, such as `3 minutes ago`, from two times in milliseconds since the Unix epoch.
 pub fn ago(at_ms: u64, now_ms: u64) -> String {
     format!("{} ago", rough(Duration::from_millis(now_ms.saturating_sub(at_ms))))
 }
 
-/// Milliseconds since the Unix epoch, by this machine's clock.
-pub fn now_ms() -> u64 {
-    let since = rswarm_system::wall_clock::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn local_times_follow_daylight_saving_time() {
+        let berlin = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").expect("a zone");
+        for (text, hours) in
+            [("2026-01-01", 1), ("2026-07-01", 2), ("2026-03-29T02:30", 2), ("2026-10-25T02:30", 2)]
+        {
+            let wall_ms = rswarm_formats::short::parse_moment(text, 0).expect("a time");
+            assert_eq!(offset_seconds(&berlin, wall_ms), hours * 3600, "{text}");
+        }
+    }
 
     #[test]
     fn sizes_have_three_or_four_digits() {

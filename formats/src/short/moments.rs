@@ -1,16 +1,18 @@
 //! Parses and formats timestamps.
 
 use super::amounts::{fixed, parse_duration};
-use rswarm_control::calendar::{date, days};
+use jiff::Timestamp;
+use jiff::civil::{Date, date};
 
 /// A time such as `2026-11-20T23:07:07.564Z`, from nanoseconds since the Unix epoch.
 pub fn rfc3339(nanos: u64) -> String {
-    stamp(nanos, b'T', "Z")
+    // 64-bit nanoseconds end in the year 2554, which is in range.
+    Timestamp::from_nanosecond(nanos.into()).unwrap_or(Timestamp::MAX).to_string()
 }
 
 /// A time such as `2026-11-20 23:07:07.564 +0000 UTC`, from nanoseconds since the Unix epoch.
 pub fn long_time(nanos: u64) -> String {
-    stamp(nanos, b' ', " +0000 UTC")
+    rfc3339(nanos).replace('T', " ").replace('Z', " +0000 UTC")
 }
 
 /// Parses a time: `2026-11-20T23:07:07.5+01:00`, a number of seconds since the Unix epoch, or a duration before
@@ -53,43 +55,18 @@ fn split_zone(text: &str) -> Option<(&str, Option<i32>)> {
     (hours < 24 && minutes < 60).then_some((text[..at].trim_end(), Some(signed)))
 }
 
+/// More lenient than RFC 3339: padding is optional, and a day past the end of its month counts into the next.
 fn parse_wall_time(text: &str) -> Option<u64> {
-    let (date, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, "0"));
-    let mut date = date.split('-').map(|part| part.parse::<u64>().ok());
-    let (year, month, day) = (date.next()??, date.next()??, date.next()??);
+    let (day, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, "0"));
+    let mut parts = day.split('-');
+    let month = Date::new(parts.next()?.parse().ok()?, parts.next()?.parse().ok()?, 1).ok()?;
+    let month_ms = u64::try_from(month.duration_since(date(1970, 1, 1)).as_millis()).ok()?;
+    let day = parts.next()?.parse::<u64>().ok()?;
     let mut time = time.split(':');
     let (hour, minute) = (time.next()?.parse::<u64>().ok()?, time.next().unwrap_or("0").parse::<u64>().ok()?);
     let millis = u64::try_from(fixed(time.next().unwrap_or("0"), 1000)?).ok()?;
-    let valid = (1970..10_000).contains(&year) && (1..=12).contains(&month) && (1..=31).contains(&day);
-    (valid && hour < 24 && minute < 60 && millis < 61_000)
-        .then(|| ((days(year, month, day) * 24 + hour) * 60 + minute) * 60_000 + millis)
-}
-
-/// Formats a timestamp. Lists contain tens of thousands, so the digits are written directly into a fixed buffer.
-fn stamp(nanos: u64, between: u8, zone: &str) -> String {
-    let (seconds, nanos) = (nanos / 1_000_000_000, nanos % 1_000_000_000);
-    let ((year, month, day), seconds) = (date(seconds / 86_400), seconds % 86_400);
-    let mut text = *b"0000-00-00 00:00:00.000000000";
-    text[10] = between;
-    // 64-bit nanoseconds overflow in the year 2554, so four digits are enough.
-    put(&mut text[..4], year);
-    put(&mut text[5..7], month);
-    put(&mut text[8..10], day);
-    put(&mut text[11..13], seconds / 3600);
-    put(&mut text[14..16], seconds / 60 % 60);
-    put(&mut text[17..19], seconds % 60);
-    put(&mut text[20..], nanos);
-    let text = std::str::from_utf8(&text).expect("digits are ASCII");
-    let text = if nanos == 0 { &text[..19] } else { text.trim_end_matches('0') };
-    [text, zone].concat()
-}
-
-/// Writes a zero-padded number that fills the buffer.
-fn put(place: &mut [u8], mut number: u64) {
-    for digit in place.iter_mut().rev() {
-        *digit = b'0' + (number % 10) as u8;
-        number /= 10;
-    }
+    ((1..=31).contains(&day) && hour < 24 && minute < 60 && millis < 61_000)
+        .then(|| month_ms + (((day - 1) * 24 + hour) * 60 + minute) * 60_000 + millis)
 }
 
 #[cfg(test)]
@@ -111,6 +88,8 @@ mod tests {
         }
         assert_eq!(parse_moment("10m", 700_000), Ok(100_000));
         assert_eq!(parse_moment("1795216027.5", 0), Ok(1_795_216_027_500));
+        assert_eq!(parse_moment("2026-2-30", 0), parse_moment("2026-03-02T00:00:00Z", 0));
+        assert!(parse_moment("1969-12-31", 0).is_err());
         assert!(parse_moment("yesterday", 0).is_err());
         assert!(parse_moment("2026-13-01T00:00:00Z", 0).is_err());
     }

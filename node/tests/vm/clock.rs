@@ -3,7 +3,7 @@
 
 use crate::power::{self, rswarm};
 use rswarm_chaos::vm::clock;
-use rswarm_control::calendar;
+use rswarm_formats::short::parse_moment;
 use std::error::Error;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -40,10 +40,6 @@ pub fn inside() -> Result<(), Box<dyn Error>> {
 fn is_past(template: &str) -> Result<bool, Box<dyn Error>> {
     let time = rswarm(&["service", "inspect", "--format", template, "web"])?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
-    let (year, month, day) = calendar::date(now / 86_400);
-    let (hour, minute, second) = (now / 3600 % 24, now / 60 % 60, now % 60);
-    let now = format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}");
     println!("at {now}: {template} is {}", time.trim());
-    // Both are as long as this, without fractions.
-    Ok(time.trim().trim_matches('"').get(..now.len()).ok_or("no time")? <= now.as_str())
+    Ok(parse_moment(time.trim().trim_matches('"'), 0)? / 1000 <= now)
 }

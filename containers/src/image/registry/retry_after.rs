@@ -3,8 +3,8 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use ::http::header::{DATE, HeaderMap, HeaderName, RETRY_AFTER};
-
-use crate::rfc3339::nanos;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
 
 /// The delay in `Retry-After`, in seconds. The header is a number or a date. A date is compared with the server's own
 /// clock, if the response has a `Date` header.
@@ -21,12 +21,9 @@ pub fn parse_retry_after(headers: &HeaderMap) -> Option<u64> {
 
 /// The seconds since the epoch of `Sun, 06 Nov 1994 08:49:37 GMT`.
 fn seconds(date: &str) -> Option<u64> {
-    const MONTHS: [&str; 12] =
-        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let fields: Vec<&str> = date.split_ascii_whitespace().collect();
-    let [_, day, month, year, time, "GMT"] = fields.as_slice() else { return None };
-    let month = 1 + MONTHS.iter().position(|name| name == month)?;
-    Some(nanos(&format!("{year}-{month}-{day}T{time}Z"))? / 1_000_000_000)
+    let (_weekday, date) = date.split_once(' ')?;
+    let time = DateTime::strptime("%d %b %Y %H:%M:%S GMT", date).ok()?;
+    Offset::UTC.to_timestamp(time).ok()?.as_second().try_into().ok()
 }
 
 #[cfg(test)]
