@@ -2,6 +2,7 @@
 
 use crate::host::HostServices;
 use rswarm_containers::cdi::Devices;
+use rswarm_control::huge_pages::kind;
 use rswarm_control::level;
 use rswarm_control::model::{Description, GenericResource, GenericResources, Resources};
 use rswarm_netoverlay::peer::Underlay;
@@ -26,6 +27,7 @@ pub async fn describe(host_services: &HostServices, underlay: Underlay) -> Descr
         .iter()
         .cloned()
         .chain(rswarm_containers::host_path::shared_mounts());
+    let panic_warning = crate::supervisor::warning();
     Description {
         capacity: lab_capacity()
             .unwrap_or(Resources { nano_cpus: nano_cpus(), memory_bytes: memory_bytes() }),
@@ -38,8 +40,9 @@ pub async fn describe(host_services: &HostServices, underlay: Underlay) -> Descr
             .into_iter()
             .chain(host_services.config.obsolete.iter().cloned())
             .chain(devices.warnings.iter().cloned())
-            .chain(crate::supervisor::warning())
+            .chain(panic_warning.clone())
             .collect(),
+        panic_warning: panic_warning.unwrap_or_default(),
         labels: host_services.config.labels.clone(),
         // Resources from the configuration file override detected ones.
         generic: devices
@@ -60,7 +63,7 @@ pub async fn describe(host_services: &HostServices, underlay: Underlay) -> Descr
 
 /// The machine's huge pages, as resources that tasks can reserve.
 fn huge_pages(sizes: Vec<u64>, count: impl Fn(u64) -> u64) -> GenericResources {
-    let there = sizes.into_iter().map(|size| (huge_pages::kind(size), GenericResource::Count(count(size))));
+    let there = sizes.into_iter().map(|size| (kind(size), GenericResource::Count(count(size))));
     there.filter(|(_, stock)| !stock.is_empty()).collect()
 }
 

@@ -5,10 +5,10 @@ use super::removals::absent;
 use super::security::SecurityOption;
 use crate::Failure;
 use crate::output::units::memory;
+use rswarm_control::huge_pages;
 use rswarm_control::model::{
     Bounds, ContainerSpec, Device, IoBound, RuntimeOptions, Seccomp, Swap, TaskSpec, Ulimit, Userns,
 };
-use rswarm_formats::docker::huge_pages;
 use rswarm_formats::short::{self, capability, parse_bytes, storage, swap, userns};
 use std::fmt::Write as _;
 use std::net::IpAddr;

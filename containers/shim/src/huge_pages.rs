@@ -32,11 +32,6 @@ pub fn size(name: &str) -> Option<u64> {
     name[..end].parse::<u64>().ok()?.checked_mul(1 << shift)
 }
 
-/// The resource name under which nodes advertise, and tasks reserve, huge pages of this size.
-pub fn kind(size: u64) -> String {
-    format!("hugepages-{}", name(size))
-}
-
 /// The sizes of huge pages that this kernel has, in bytes, smallest first.
 pub fn sizes() -> Vec<u64> {
     let entries = fs::read_dir(SIZES).into_iter().flatten().flatten();

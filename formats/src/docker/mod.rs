@@ -6,7 +6,6 @@ pub mod container;
 pub mod container_id;
 pub mod content;
 pub mod health;
-pub mod huge_pages;
 pub mod lists;
 pub mod network;
 pub mod node;

@@ -1,11 +1,11 @@
 //! Renders the container options and task limits that Docker represents differently.
 
 use super::declared::{Keys as _, shown};
-use super::huge_pages;
 use super::value::{Struct, Value};
 use crate::short::host_address_text;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use rswarm_control::huge_pages;
 use rswarm_control::model::{
     ContentFile, OnChange, RuntimeOptions, Seccomp, Swap, TaskResources, Ulimit, Userns,
 };

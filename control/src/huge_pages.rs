@@ -1,6 +1,6 @@
 //! The size of a huge page as the kernel and container runtimes write it: `2MB`.
 
-/// The name of a size in bytes. [`parse_bytes`](crate::short::parse_bytes) reads it.
+/// The name of a size in bytes.
 pub fn name(size: u64) -> String {
     match size {
         size if size >= 1 << 30 => format!("{}GB", size >> 30),
