@@ -11,8 +11,8 @@ use crate::handover;
 use crate::host::HostServices;
 use crate::membership::{Daemon, Membership};
 use crate::own_state::OwnState;
-use crate::rpc::access::AccessLayer;
-use crate::rpc::forward::Forward;
+use crate::rpc::access;
+use crate::rpc::forward;
 use crate::rpc::listen;
 use crate::systemd;
 use crate::task_sockets::{TaskSocket, TaskSockets};
@@ -109,8 +109,8 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
     let router = Server::builder()
         .initial_stream_window_size(windows::LOCAL_STREAM_BYTES)
         .initial_connection_window_size(windows::CONNECTION_BYTES)
-        .layer(AccessLayer::new(daemon.clone()))
-        .layer(Forward::new(daemon.clone()))
+        .layer(access::layer(daemon.clone()))
+        .layer(forward::layer(daemon.clone()))
         .add_service(pb::tasks_server::TasksServer::new(control.clone()))
         .add_service(pb::insight_server::InsightServer::new(control.clone()))
         .add_service(pb::event_log_server::EventLogServer::new(control.clone()))
@@ -215,7 +215,7 @@ fn registries(config: &Config) -> Registries {
     registries.logins = Some(config.state_dir.join("registry-logins.json"));
     config.insecure_registries.iter().for_each(|host| registries.add_plain_http(host));
     for (host, settings) in &config.registries {
-        if settings.insecure {
+        if settings.plain_http {
             registries.add_plain_http(host);
         }
         for mirror in &settings.mirrors {

@@ -3,7 +3,7 @@
 
 use super::control::Control;
 use crate::membership::Daemon;
-use crate::rpc::forward::Forward;
+use crate::rpc::forward;
 use rswarm_control::images::registry;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::control_client::ControlClient;
@@ -34,7 +34,7 @@ async fn store(daemon: &Arc<Daemon>, registry: &str, credentials: Vec<u8>) -> Re
     let owner = daemon.clone();
     let control = ControlServer::new(Control::new(Arc::new(move || owner.member().ok())));
     // These calls are forwarded to the leader like those of the CLI.
-    let mut cluster = ControlClient::new(Forward::new(daemon.clone()).layer(control));
+    let mut cluster = ControlClient::new(forward::layer(daemon.clone()).layer(control));
     let kind = pb::ContentKind::Credential.into();
     let added = cluster.add_payload(pb::AddPayloadRequest { bytes: credentials.into() }).await?;
     let payload = added.into_inner().payload;

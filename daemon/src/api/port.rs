@@ -4,9 +4,9 @@ use crate::blobs::Blobs;
 use crate::identity::tls;
 use crate::manager::{self, Manager, dispatcher::Dispatcher, session_encoder::SessionService};
 use crate::member::Member;
-use crate::rpc::access::AccessLayer;
+use crate::rpc::access;
 use crate::rpc::dial::ALPN;
-use crate::rpc::forward::Forward;
+use crate::rpc::forward;
 use crate::rpc::listen;
 use anyhow::{Context, Result};
 use rswarm_proto::v1 as pb;
@@ -34,8 +34,8 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
     let manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync> = Arc::new(move || this.manager());
     let router = Server::builder()
         .initial_connection_window_size(windows::CONNECTION_BYTES)
-        .layer(AccessLayer::new(member.clone()))
-        .layer(Forward::new(member.clone()))
+        .layer(access::layer(member.clone()))
+        .layer(forward::layer(member.clone()))
         .add_service(pb::join_server::JoinServer::new(super::join::Join::new(manager.clone())))
         .add_service(SessionService::new(Dispatcher::new(manager.clone()), MESSAGE_MAX))
         .add_service(

@@ -13,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::server::Connected;
+use tower::layer::{Layer, layer_fn};
 
 /// The other end of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,28 +127,12 @@ pub fn check(path: &str, peer: &Peer, roles: &dyn Roles) -> Result<(), Status> {
     }
 }
 
-/// A layer that authorizes all calls.
-#[derive(Clone)]
-pub struct AccessLayer {
-    roles: Arc<dyn Roles>,
+/// A layer that authorizes all calls, and looks up roles in `roles`.
+pub fn layer<S>(roles: Arc<dyn Roles>) -> impl Layer<S, Service = AccessService<S>> + Clone {
+    layer_fn(move |inner| AccessService { inner, roles: roles.clone() })
 }
 
-impl AccessLayer {
-    /// Looks up roles in `roles`.
-    pub fn new(roles: Arc<dyn Roles>) -> Self {
-        Self { roles }
-    }
-}
-
-impl<S> tower::Layer<S> for AccessLayer {
-    type Service = AccessService<S>;
-
-    fn layer(&self, inner: S) -> AccessService<S> {
-        AccessService { inner, roles: self.roles.clone() }
-    }
-}
-
-/// A service behind an [`AccessLayer`].
+/// A service behind [`layer`].
 #[derive(Clone)]
 pub struct AccessService<S> {
     inner: S,
@@ -181,7 +166,7 @@ where
     }
 }
 
-/// The client of a request that has passed an [`AccessLayer`].
+/// The client of a request that has passed [`layer`].
 pub fn peer<T>(request: &tonic::Request<T>) -> Result<Peer, Status> {
     request.extensions().get::<Peer>().cloned().ok_or_else(|| Status::internal("a connection without a peer"))
 }

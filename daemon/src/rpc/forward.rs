@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::Channel;
+use tower::layer::{Layer, layer_fn};
 
 /// Header of a forwarded call, which is not forwarded again.
 pub const HOP: &str = "rswarm-hop";
@@ -80,28 +81,12 @@ const FORMER_LEADER_GRACE: Duration = Duration::from_millis(300);
 /// The time between two searches for a leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A layer that forwards calls to the leader.
-#[derive(Clone)]
-pub struct Forward {
-    finder: Arc<dyn FindLeader>,
+/// A layer that forwards calls to the leader that `finder` finds.
+pub fn layer<S>(finder: Arc<dyn FindLeader>) -> impl Layer<S, Service = Forwarding<S>> + Clone {
+    layer_fn(move |inner| Forwarding { inner, finder: finder.clone() })
 }
 
-impl Forward {
-    /// Forwards calls to the leader that `finder` finds.
-    pub fn new(finder: Arc<dyn FindLeader>) -> Self {
-        Self { finder }
-    }
-}
-
-impl<S> tower::Layer<S> for Forward {
-    type Service = Forwarding<S>;
-
-    fn layer(&self, inner: S) -> Forwarding<S> {
-        Forwarding { inner, finder: self.finder.clone() }
-    }
-}
-
-/// A service behind [`Forward`].
+/// A service behind [`layer`].
 #[derive(Clone)]
 pub struct Forwarding<S> {
     inner: S,
