@@ -16,7 +16,7 @@ pub use warnings::warnings;
 use crate::admission::{Rejection, Request, RequestResult, admit};
 use crate::convergence;
 use crate::ids::{NodeId, ServiceId};
-use crate::model::{Meta, Mode, Network, Node, Resources, Service, ServiceSpec, Task};
+use crate::model::{Meta, Mode, Network, Node, Resources, ServiceSpec, Task};
 use crate::state::State;
 use crate::time::Timestamp;
 use difference::Difference;
@@ -182,8 +182,9 @@ fn is_settled(state: &State, id: ServiceId) -> bool {
     }
 }
 
+/// A service's desired spec without its `spelling`, which has no effect on tasks and may contain secrets.
 fn spec(state: &State, id: ServiceId) -> Option<ServiceSpec> {
-    state.service(id).map(|service| service.desired().clone())
+    state.service(id).map(|service| ServiceSpec { spelling: None, ..service.desired().clone() })
 }
 
 /// The services whose spec or tasks were changed.
@@ -203,11 +204,10 @@ fn affected(before: &State, requested: &State, after: &State, moved: &BTreeSet<S
 /// The differences in the specs of services, networks, contents and nodes.
 fn differences(before: &State, requested: &State) -> Vec<Difference> {
     let mut all = Vec::new();
-    let spec = |service: Option<&Arc<Service>>| service.map(|service| service.desired().clone());
     let mut services = before.service_ids();
     services.extend(requested.service_ids());
     for id in services {
-        let (old, new) = (spec(before.service(id)), spec(requested.service(id)));
+        let (old, new) = (spec(before, id), spec(requested, id));
         if old != new {
             let name =
                 new.as_ref().or(old.as_ref()).map_or(String::new(), |spec: &ServiceSpec| spec.name.clone());

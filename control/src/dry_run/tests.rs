@@ -65,6 +65,22 @@ fn every_changed_field_is_reported_by_its_path() {
 }
 
 #[test]
+fn the_spelling_of_a_docker_request_is_not_a_difference() {
+    let mut testbed = crate::testing::testbed();
+    let spelled = |differences: &str| ServiceSpec {
+        spelling: Some(crate::model::Spelling { differences: differences.into(), ..Default::default() }),
+        ..spec("web", 1)
+    };
+    let id = testbed.service(spelled("PASSWORD=old"));
+    assert!(testbed.state.service(id).is_some_and(|service| service.spec.spelling.is_some()));
+    let differences = |request| simulate(&testbed.state, &request, testbed.now).expect("valid").0.differences;
+    let (service, spec) = ("web".to_owned(), spelled("PASSWORD=new"));
+    assert_eq!(differences(Request::UpdateService { service, version: None, spec, networks: vec![] }), []);
+    let removed = differences(Request::RemoveService { service: "web".into() });
+    assert!(!removed.is_empty() && !format!("{removed:?}").contains("PASSWORD"), "{removed:#?}");
+}
+
+#[test]
 fn a_dry_run_changes_nothing_and_repeats_its_result() {
     let mut testbed = testbed(3, 64);
     testbed.service(spec("web", 3));
