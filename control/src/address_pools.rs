@@ -22,6 +22,11 @@ pub fn default_pools() -> Vec<Subnet> {
     pools.into_iter().filter_map(|(base, prefix)| Subnet::new(Ipv4Addr::from(base), prefix).ok()).collect()
 }
 
+/// The pool of a cluster that is created through the Docker API, whose clients expect Docker's default.
+pub const DOCKER_POOL: &str = "10.0.0.0/8";
+/// The prefix length of the subnets in [`DOCKER_POOL`].
+pub const DOCKER_POOL_PREFIX: u32 = 24;
+
 /// The address ranges that a new subnet must not overlap (`taken`), and those that it avoids if possible (`routes`).
 #[derive(Debug, Default)]
 pub(crate) struct Occupied {

@@ -3,6 +3,7 @@
 use crate::nodes::availability;
 use crate::{Api, Call, Client, Failure, Reply, pb, versions};
 use http::StatusCode;
+use rswarm_control::address_pools::{DOCKER_POOL, DOCKER_POOL_PREFIX};
 use rswarm_formats::docker::field;
 use rswarm_formats::short::rfc3339;
 use serde_json::{Value as Json, json};
@@ -59,8 +60,7 @@ pub(crate) async fn init(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let name = text(field(&body, "Spec"), "Name");
     let changes = Changes::between(&json!({ "Name": name }), field(&body, "Spec"))?;
     let force_new_cluster = field(&body, "ForceNewCluster") == true;
-    // Docker's clients expect its default, not that of `rswarm init`.
-    let docker_pool = || pb::AddressPools { pools: vec!["10.0.0.0/8".into()], prefix: 24 };
+    let docker_pool = || pb::AddressPools { pools: vec![DOCKER_POOL.into()], prefix: DOCKER_POOL_PREFIX };
     let request = pb::InitRequest {
         advertise_addr: text(&body, "AdvertiseAddr"),
         listen_addr: listen_addr(&body),
@@ -251,7 +251,8 @@ fn address_pools(body: &Json) -> Result<Option<pb::AddressPools>, Failure> {
     let prefix: Option<u32> =
         serde_json::from_value(field(body, "SubnetSize").clone()).map_err(|_| invalid("SubnetSize"))?;
     let (pools, prefix) = (pools.unwrap_or_default(), prefix.unwrap_or_default());
-    Ok((!pools.is_empty() || ![0, 24].contains(&prefix)).then_some(pb::AddressPools { pools, prefix }))
+    Ok((!pools.is_empty() || ![0, DOCKER_POOL_PREFIX].contains(&prefix))
+        .then_some(pb::AddressPools { pools, prefix }))
 }
 
 fn unsupported(what: &str) -> Failure {

@@ -4,6 +4,7 @@
 use super::{ls, settings};
 use crate::{Context, Failure, pb};
 use anyhow::Result;
+use rswarm_control::certificates::internal_ca_after_enable;
 use std::io::Write as _;
 
 /// Enable routing by Traefik labels, and automatic certificates
@@ -117,14 +118,9 @@ impl Enable {
         }
         let http = cluster.http.clone().map(|mut http| {
             let is_first = http.labels.is_none() || !cluster.http_labels;
-            match self.internal_ca {
-                Some(true) => http.set_internal_ca(pb::InternalCa::Always),
-                Some(false) => http.set_internal_ca(pb::InternalCa::Unspecified),
-                None if is_first && http.internal_ca() == pb::InternalCa::Unspecified => {
-                    http.set_internal_ca(pb::InternalCa::Fallback);
-                }
-                None => {}
-            }
+            let setting =
+                internal_ca_after_enable(http.internal_ca().try_into().ok(), self.internal_ca, is_first);
+            http.set_internal_ca(setting.map_or(pb::InternalCa::Unspecified, Into::into));
             http.redirect_https = self.redirect_https.unwrap_or(http.redirect_https);
             if !self.no_labels {
                 self.labels.apply(http.labels.get_or_insert_default());

@@ -93,6 +93,19 @@ impl Issuer<'_> {
     }
 }
 
+/// The internal CA setting after `rswarm http enable`. Unless the user chooses, the first `enable` makes the CA a
+/// fallback, and later ones keep the setting.
+pub fn internal_ca_after_enable(
+    current: Option<InternalCa>,
+    requested: Option<bool>,
+    is_first: bool,
+) -> Option<InternalCa> {
+    match requested {
+        Some(is_enabled) => is_enabled.then_some(InternalCa::Always),
+        None => current.or(is_first.then_some(InternalCa::Fallback)),
+    }
+}
+
 /// The secret of the cluster's own CA, once it exists.
 pub fn internal_ca(state: &State) -> Option<&Arc<Content>> {
     state

@@ -11,7 +11,9 @@ mod renew;
 mod tests;
 
 pub(crate) use issuer::follow_settings;
-pub use issuer::{INTERNAL_CA_SECRET, Issuer, NoIssuer, PRIVATE_DOMAINS, internal_ca, issuer};
+pub use issuer::{
+    INTERNAL_CA_SECRET, Issuer, NoIssuer, PRIVATE_DOMAINS, internal_ca, internal_ca_after_enable, issuer,
+};
 pub use progress::{OrderError, renewal};
 pub use renew::{request_renewal, to_renew};
 

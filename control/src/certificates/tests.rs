@@ -459,3 +459,18 @@ fn a_secret_with_a_token_writes_records_by_its_providers_api() {
     let expected = dns::Writer::Provider { name: "cloudflare".into(), token, server: None };
     assert_eq!(dns::writer(&testbed.state, "a.test"), Some(expected));
 }
+
+#[test]
+fn the_internal_ca_is_a_fallback_from_the_first_enable_unless_the_user_chooses() {
+    use crate::model::InternalCa::{Always, Fallback};
+    for (current, requested, is_first, expected) in [
+        (None, None, true, Some(Fallback)),
+        (None, None, false, None),
+        (Some(Always), None, true, Some(Always)),
+        (Some(Fallback), Some(true), false, Some(Always)),
+        (Some(Fallback), Some(false), true, None),
+    ] {
+        let setting = super::internal_ca_after_enable(current, requested, is_first);
+        assert_eq!(setting, expected, "{current:?} {requested:?} {is_first}");
+    }
+}
