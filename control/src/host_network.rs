@@ -2,18 +2,9 @@
 //! port in the cluster, so options about these are rejected.
 
 use crate::ids::ServiceId;
-use crate::model::{HOST_NETWORK, PortMode, ServiceSpec};
+use crate::model::{PortMode, ServiceSpec};
 use crate::rejection::Rejection;
 use crate::state::State;
-
-/// The error for network aliases on the host network.
-pub const NO_ALIASES: &str =
-    "network host: containers on the host network have no DNS names; remove the aliases";
-
-/// Whether `name` refers to the host network. A cluster network with that name takes precedence.
-pub(crate) fn is_meant(state: &State, name: &str) -> bool {
-    name == HOST_NETWORK && state.network_named(name).is_none()
-}
 
 /// Checks that a service on the host network uses no features of overlay networks.
 pub(crate) fn check(spec: &ServiceSpec) -> Result<(), Rejection> {

@@ -1,6 +1,6 @@
 //! Finds objects by id, id prefix or name.
 
-use crate::ids::{NodeId, ServiceId, TaskId};
+use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::model::{Content, ContentKind, Network, Node, Observed, Service, Task};
 use crate::rejection::Rejection;
 use crate::spelling::hint;
@@ -27,6 +27,11 @@ pub fn find_service(state: &State, text: &str) -> Result<Arc<Service>, Rejection
 /// The network that `text` names.
 pub fn find_network(state: &State, text: &str) -> Result<Arc<Network>, Rejection> {
     find("network", text, state.networks().map(|n| (n.id.to_string(), n.name.clone(), n)).collect())
+}
+
+/// As [`find_network`], among `networks`.
+pub(crate) fn find_network_id(networks: &[&Network], text: &str) -> Result<NetworkId, Rejection> {
+    find("network", text, networks.iter().map(|n| (n.id.to_string(), n.name.clone(), &n.id)).collect())
 }
 
 /// The secret, config or credential that `text` names.
@@ -140,35 +145,47 @@ pub fn find_any(state: &State, text: &str, kind: &str) -> Result<ObjectRef, Reje
             return Err(Rejection::Invalid(why));
         }
     }
-    let mut hints = Vec::new();
     for found in [service(), node(), task()] {
-        match found {
-            Err(Rejection::NotFound(message)) => hints.push(message),
-            found => return found,
+        if !matches!(found, Err(Rejection::NotFound(_))) {
+            return found;
         }
     }
-    let hint = hints.iter().find_map(|message| message.split_once("; ")).map_or("", |(_, hint)| hint);
-    let hint = if hint.is_empty() { String::new() } else { format!("; {hint}") };
+    let task_names: Vec<String> = state.tasks().map(|task| task.name()).collect();
+    let hints = [
+        service_hint(state, text),
+        hint(text, state.nodes().map(|node| node.hostname.as_str())),
+        hint(text, task_names.iter().map(String::as_str)),
+    ];
+    let hint = hints.into_iter().find(|hint| !hint.is_empty()).unwrap_or_default();
     Err(Rejection::NotFound(format!("no such task, service or node: {text}{hint}")))
 }
 
+/// The error if `text` names neither a service nor a task.
+pub fn no_such_service_or_task(state: &State, text: &str) -> Rejection {
+    Rejection::NotFound(format!("no such service or task: {text}{}", service_hint(state, text)))
+}
+
+fn service_hint(state: &State, text: &str) -> String {
+    hint(text, state.services().map(|service| service.spec.name.as_str()))
+}
+
 /// A full id takes precedence over a name, and a name over an id prefix.
-fn find<T>(kind: &str, text: &str, all: Vec<(String, String, &Arc<T>)>) -> Result<Arc<T>, Rejection> {
+fn find<T: Clone>(kind: &str, text: &str, all: Vec<(String, String, &T)>) -> Result<T, Rejection> {
     find_described(kind, text, all, |id, _| id.to_owned())
 }
 
 /// Like [`find`]; `describe` helps the user to choose among several matches.
-fn find_described<T>(
+fn find_described<T: Clone>(
     kind: &str,
     text: &str,
-    all: Vec<(String, String, &Arc<T>)>,
+    all: Vec<(String, String, &T)>,
     describe: impl Fn(&str, &T) -> String,
-) -> Result<Arc<T>, Rejection> {
+) -> Result<T, Rejection> {
     if text.is_empty() {
         return Err(Rejection::Invalid(format!("no {kind} specified; provide its name, id or id prefix")));
     }
     if let Some((_, _, object)) = all.iter().find(|(id, _, _)| id == text) {
-        return Ok(Arc::clone(object));
+        return Ok(T::clone(object));
     }
     for matches in [
         all.iter().filter(|(_, name, _)| name == text).collect::<Vec<_>>(),
@@ -176,7 +193,7 @@ fn find_described<T>(
     ] {
         match matches.as_slice() {
             [] => {}
-            [(_, _, object)] => return Ok(Arc::clone(object)),
+            [(_, _, object)] => return Ok(T::clone(object)),
             several => {
                 let ids: Vec<String> =
                     several.iter().take(3).map(|(id, _, object)| describe(id, object)).collect();
@@ -208,6 +225,19 @@ mod tests {
             error.contains(&format!("{old} is down")) && error.contains(&format!("{new} is ready")),
             "{error}"
         );
+    }
+
+    #[test]
+    fn a_lookup_among_several_kinds_suggests_a_similar_name() {
+        let mut testbed = Testbed::new();
+        testbed.node("worker", 64);
+        testbed.service(spec("web", 1));
+        let error = |text| find_any(&testbed.state, text, "").expect_err("nothing has the name").to_string();
+        assert_eq!(error("wbe"), "no such task, service or node: wbe; did you mean `web`?");
+        assert_eq!(error("wroker"), "no such task, service or node: wroker; did you mean `worker`?");
+        assert_eq!(error("first; second"), "no such task, service or node: first; second");
+        let error = no_such_service_or_task(&testbed.state, "wbe").to_string();
+        assert_eq!(error, "no such service or task: wbe; did you mean `web`?");
     }
 
     #[test]

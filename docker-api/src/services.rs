@@ -5,14 +5,13 @@ use crate::{AUTHOR, Api, Call, Failure, Filters, Reply, networks, pb, registry_a
 use http::StatusCode;
 use http::header::USER_AGENT;
 use rswarm_client::{Client, lists, one};
-use rswarm_control::admission::{DEFAULT_NETWORK, Joined};
-use rswarm_control::model::{HOST_NETWORK, Network, Service, ServiceSpec};
+use rswarm_control::admission::{DEFAULT_NETWORK, NetworkRef, Rejection, apply_job_defaults, generate_name};
+use rswarm_control::model::{Network, Service, ServiceSpec};
 use rswarm_control::{NetworkId, State, convergence};
 use rswarm_formats::docker::network::address;
 use rswarm_formats::docker::read::{self, Absent};
 use rswarm_formats::docker::spelling::{self, View};
 use rswarm_formats::docker::value::{Struct, Value};
-use rswarm_formats::draft::ServiceDraft;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -182,10 +181,20 @@ async fn submitted(
     let absent = before.map_or(Absent::Default, Absent::Kept);
     let (draft, sent, notes) = read::submitted_service(&call.json().await?, absent)?;
     let mut warnings: Vec<String> = notes.iter().map(ToString::to_string).collect();
-    let ids = network_ids(client, &draft).await?;
-    let missing = |name: &str| Failure::new(StatusCode::NOT_FOUND, format!("network {name} not found"));
-    let mut spec = completed(draft.resolved(|name| ids.get(name).copied().ok_or_else(|| missing(name)))?);
-    spelling::record(&mut spec, sent, before, |name| ids.get(name).copied());
+    // The recorded spelling refers to networks by ID, so the names are resolved before the request is sent.
+    let networks = if draft.networks.is_empty() { BTreeMap::new() } else { lists::networks(client).await? };
+    let find = |name: &str| NetworkRef::find(networks.values(), name);
+    let mut spec = draft.resolved(find).map_err(|rejection| match rejection {
+        Rejection::NotFound(_) => Failure::new(StatusCode::NOT_FOUND, rejection.to_string()),
+        _ => Failure::invalid(rejection.to_string()),
+    })?;
+    if spec.name.is_empty() {
+        // The hasher is randomly keyed.
+        spec.name = generate_name(RandomState::new().hash_one(AUTHOR));
+    }
+    // Docker's clients send the restart condition `any` for jobs too, so it counts as omitted.
+    apply_job_defaults(&mut spec);
+    spelling::record(&mut spec, sent, before, |name| find(name).ok()?.id());
     // `docker service update --network-add` extends the list that it has read, in which the default network is implicit.
     // Other clients send the networks that they want.
     let is_docker_cli =
@@ -194,7 +203,7 @@ async fn submitted(
         && let Some(before) = before.filter(|it| it.spelling.as_ref().is_some_and(|it| it.omits_networks))
         && let ([default], false) = (&before.task.networks[..], spec.task.networks.is_empty())
         && !spec.task.networks.contains(default)
-        && networks::find(client, DEFAULT_NETWORK).await?.id == *default
+        && networks.get(default).is_some_and(|network| network.name == DEFAULT_NETWORK)
     {
         Arc::make_mut(&mut spec.task).networks.insert(0, *default);
         warnings.push(
@@ -202,35 +211,6 @@ async fn submitted(
         );
     }
     Ok((spec, warnings))
-}
-
-/// Resolves a service's networks to IDs. Clients may refer to them by name or by ID.
-async fn network_ids(
-    client: &mut Client,
-    draft: &ServiceDraft,
-) -> Result<BTreeMap<String, NetworkId>, Failure> {
-    let mut ids: BTreeMap<String, NetworkId> = BTreeMap::new();
-    for Joined { network, .. } in &draft.networks {
-        match networks::find(client, network).await {
-            Ok(found) => {
-                ids.insert(network.clone(), found.id);
-            }
-            // The host network has no ID.
-            Err(failure) if failure.status == StatusCode::NOT_FOUND && network == HOST_NETWORK => {}
-            Err(failure) => return Err(failure),
-        }
-    }
-    Ok(ids)
-}
-
-/// Fills in what Docker's daemon would: a name and, for jobs, a restart policy that lets them complete.
-fn completed(mut spec: ServiceSpec) -> ServiceSpec {
-    if spec.name.is_empty() {
-        // The hasher is randomly keyed, so the name is random.
-        spec.name = format!("service-{:016x}", RandomState::new().hash_one(AUTHOR));
-    }
-    spelling::let_job_complete(&mut spec);
-    spec
 }
 
 fn passes(filters: &Filters, service: &Service) -> bool {
@@ -267,7 +247,7 @@ fn counts(status: &pb::ServiceStatus) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rswarm_control::model::{ContainerSpec, Endpoint, Meta, Mode, RestartCondition};
+    use rswarm_control::model::{ContainerSpec, Endpoint, Meta};
     use rswarm_control::{ServiceId, Snapshot, Timestamp};
 
     fn service() -> Service {
@@ -328,15 +308,5 @@ mod tests {
             let counts = r#""ServiceStatus":{"RunningTasks":0,"DesiredTasks":1,"#;
             assert!(counted.contains(counts), "{counted}");
         }
-    }
-
-    #[test]
-    fn a_job_may_end_and_every_service_has_a_name() {
-        let mut job = ServiceSpec::new("", 1, ContainerSpec::new("nginx"));
-        assert_eq!(completed(job.clone()).task.restart.condition, RestartCondition::Any);
-        job.mode = Mode::GlobalJob { deadline: std::time::Duration::ZERO };
-        let job = completed(job);
-        assert_eq!(job.task.restart.condition, RestartCondition::OnFailure);
-        assert!(job.name.starts_with("service-"), "{}", job.name);
     }
 }

@@ -1,8 +1,7 @@
 //! Objects as parsed from input, which refer to each other by name.
 
-use rswarm_control::NetworkId;
-use rswarm_control::admission::Joined;
-use rswarm_control::model::{ContentKind, HOST_NETWORK, Labels, Opaque, ServiceSpec};
+use rswarm_control::admission::{Joined, NetworkRef};
+use rswarm_control::model::{ContentKind, Labels, Opaque, ServiceSpec};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -34,28 +33,14 @@ pub struct ContentDraft {
 }
 
 impl ServiceDraft {
-    /// Resolves the service's networks to IDs. `host` means the host network unless it resolves to an ID.
+    /// The spec, attached to its networks.
     ///
     /// # Errors
-    /// If `id` fails to resolve a name.
-    pub fn resolved<E>(self, id: impl Fn(&str) -> Result<NetworkId, E>) -> Result<ServiceSpec, E> {
+    /// If `find` fails to resolve a name.
+    pub fn resolved<E>(self, find: impl Fn(&str) -> Result<NetworkRef, E>) -> Result<ServiceSpec, E> {
         let Self { mut spec, networks, fields: _ } = self;
-        for Joined { network, aliases, address } in networks {
-            let id = match id(&network) {
-                Err(_) if network == HOST_NETWORK => {
-                    Arc::make_mut(&mut spec.task).set_on_host(true);
-                    continue;
-                }
-                found => found?,
-            };
-            let task = Arc::make_mut(&mut spec.task);
-            if !task.networks.contains(&id) {
-                task.networks.push(id);
-            }
-            task.addresses.extend(address.map(|address| (id, address)));
-            if !aliases.is_empty() {
-                spec.endpoint.aliases.entry(id).or_default().extend(aliases);
-            }
+        for joined in &networks {
+            find(&joined.network)?.attach(&mut spec, joined);
         }
         let task = Arc::make_mut(&mut spec.task);
         task.addresses.retain(|id, _| task.networks.contains(id));

@@ -11,6 +11,7 @@ use super::registry_flags::RegistryOptions;
 use super::wait;
 use crate::{Client, Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
+use rswarm_control::admission::{apply_job_defaults, generate_name};
 use rswarm_control::model::{Allow, Constraint, ContainerSpec, EndpointSpec, ServiceSpec, TaskSpec};
 use rswarm_control::model::{Mount, UpdateConfig};
 use rswarm_formats::short::{self, mount};
@@ -125,9 +126,13 @@ pub async fn build_request(
     mut spec: ServiceSpec,
     networks: Vec<Join>,
 ) -> Result<pb::CreateServiceRequest> {
-    let joined = Join::change(client, networks, &[], &mut spec).await;
-    joined.with_context(|| format!("cannot create `{}`", spec.name))?;
-    Ok(pb::CreateServiceRequest { spec: Some((&spec).into()), networks: Vec::new(), author: crate::author() })
+    let names = Join::names(&networks);
+    if names.is_none() {
+        let joined = Join::change(client, &networks, &[], &mut spec).await;
+        joined.with_context(|| format!("cannot create `{}`", spec.name))?;
+    }
+    let networks = names.unwrap_or_default();
+    Ok(pb::CreateServiceRequest { spec: Some((&spec).into()), networks, author: crate::author() })
 }
 
 /// Creates a service, and prints the manager's warnings.
@@ -170,7 +175,7 @@ impl SpecOptions {
         task.placement.constraints = self.constraints;
         self.rules.apply(&mut task);
         let mut spec = ServiceSpec {
-            name: self.name.unwrap_or_else(random_name),
+            name: self.name.unwrap_or_else(|| generate_name(RandomState::new().hash_one(std::process::id()))),
             labels: self.labels.into_iter().collect(),
             mode,
             task: Arc::new(task),
@@ -185,26 +190,11 @@ impl SpecOptions {
             optional_dependencies: Default::default(),
             spelling: None,
         };
+        apply_job_defaults(&mut spec);
         self.http.apply(&mut spec);
         self.common.apply(&mut spec)?;
         Ok(spec)
     }
-}
-
-/// A random name that is unlikely to be taken.
-fn random_name() -> String {
-    const FIRST: [&str; 16] = [
-        "amber", "brisk", "calm", "deep", "eager", "fair", "gentle", "hardy", "keen", "lucid", "merry",
-        "noble", "quiet", "rapid", "sunny", "vivid",
-    ];
-    const SECOND: [&str; 16] = [
-        "badger", "curlew", "dunlin", "falcon", "grebe", "heron", "ibis", "jackdaw", "kestrel", "lark",
-        "marten", "otter", "plover", "raven", "swift", "wren",
-    ];
-    // The hasher's keys are randomized per process.
-    let random = RandomState::new().hash_one(std::process::id());
-    let pick = |shift: u32| ((random >> shift) % 16) as usize;
-    format!("{}-{}-{:03x}", FIRST[pick(0)], SECOND[pick(8)], (random >> 16) & 0xfff)
 }
 
 #[cfg(test)]
@@ -294,6 +284,8 @@ mod tests {
         let job = spec("--mode=global-job --restart-condition=none i");
         assert_eq!(job.mode, Mode::GlobalJob { deadline: Duration::ZERO });
         assert_eq!(job.task.restart.condition, RestartCondition::None);
+        let job = spec("--mode=global-job --restart-condition=any i");
+        assert_eq!(job.task.restart.condition, RestartCondition::Any, "admission rejects it");
         for line in ["--max-concurrent=2 i", "--job-deadline=2s i", "--mode=global-job --replicas=2 i"] {
             parse(line).expect("it parses").spec().expect_err("it has no meaning there");
         }

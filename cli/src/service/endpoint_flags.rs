@@ -1,18 +1,16 @@
 //! Options for connections to a service.
 
+use super::flags::put;
 use super::removals::absent;
 use crate::Failure;
 use clap::ValueEnum;
-use rswarm_client::{Client, checked};
-use rswarm_control::host_network::NO_ALIASES;
-use rswarm_control::model::{
-    EndpointMode, EndpointSpec, HOST_NETWORK, Network, PortSpec, ServiceSpec, TaskSpec,
-};
+use rswarm_client::{Client, lists};
+use rswarm_control::admission::{Joined, NetworkRef, Rejection};
+use rswarm_control::model::{EndpointMode, EndpointSpec, PortSpec, ServiceSpec};
 use rswarm_formats::short::{port, port_range};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
-use std::sync::Arc;
 
 /// Options of both `create` and `update`. An absent option changes nothing.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -50,18 +48,14 @@ impl EndpointOptions {
 /// A network to join, and the service's aliases on it: `backend`, or
 /// `name=backend,alias=db,alias=store`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Join {
-    /// Name or id of the network.
-    network: String,
-    aliases: BTreeSet<String>,
-}
+pub struct Join(Joined);
 
 impl FromStr for Join {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         if !text.contains('=') {
-            return Ok(Self { network: text.to_owned(), aliases: BTreeSet::new() });
+            return Ok(Self(Joined { network: text.to_owned(), ..Joined::default() }));
         }
         let (mut network, mut aliases) = (None, BTreeSet::new());
         for part in text.split(',') {
@@ -73,71 +67,57 @@ impl FromStr for Join {
                 _ => return Err(format!("invalid option `{part}`: expected name= or alias=")),
             }
         }
-        Ok(Self { network: network.ok_or("name= is required to specify the network")?, aliases })
+        let network = network.ok_or("name= is required to specify the network")?;
+        Ok(Self(Joined { network, aliases, address: None }))
     }
 }
 
 impl Join {
+    /// The names for the leader to resolve, without repetitions. `None` if there are aliases, which a request can only
+    /// specify by network ID.
+    pub fn names(joined: &[Self]) -> Option<Vec<String>> {
+        let mut names = Vec::new();
+        joined.iter().for_each(|Self(joined)| put(&mut names, joined.network.clone()));
+        joined.iter().all(|Self(joined)| joined.aliases.is_empty()).then_some(names)
+    }
+
     /// Makes a service leave and join networks. For a network that it has already joined, only the aliases are
     /// replaced. Returns warnings about networks to leave that the service had not joined.
     pub async fn change(
         client: &mut Client,
-        mut joined: Vec<Self>,
+        joined: &[Self],
         left: &[String],
         spec: &mut ServiceSpec,
-    ) -> anyhow::Result<Vec<String>> {
-        let (mut left, mut unjoined) = (left.to_vec(), Vec::new());
-        let names_host =
-            joined.iter().map(|join| &join.network).chain(&left).any(|name| name == HOST_NETWORK);
-        // A cluster network with that name takes precedence.
-        if names_host && client.networks(&[]).await?.iter().all(|network| network.name != HOST_NETWORK) {
-            unjoined = Self::change_host(&mut joined, &mut left, Arc::make_mut(&mut spec.task))?;
+    ) -> Result<Vec<String>, Failure> {
+        if joined.is_empty() && left.is_empty() {
+            return Ok(Vec::new());
         }
-        // A request without names would return all networks.
-        if !left.is_empty() {
-            for network in checked::<_, Network>(client.networks(&left).await?)? {
-                let networks = &mut Arc::make_mut(&mut spec.task).networks;
-                unjoined.extend(absent("--network-rm", &[network.name], |_| networks.contains(&network.id)));
-                networks.retain(|id| *id != network.id);
-                spec.endpoint.aliases.remove(&network.id);
-            }
-        }
-        for Self { network, aliases } in joined {
-            for network in checked::<_, Network>(client.networks(&[network]).await?)? {
-                let networks = &mut Arc::make_mut(&mut spec.task).networks;
-                if !networks.contains(&network.id) {
-                    networks.push(network.id);
-                }
-                match aliases.is_empty() {
-                    true => spec.endpoint.aliases.remove(&network.id),
-                    false => spec.endpoint.aliases.insert(network.id, aliases.clone()),
-                };
-            }
-        }
-        Ok(unjoined)
+        let networks = lists::networks(client).await?;
+        Self::apply(joined, left, spec, |name| NetworkRef::find(networks.values(), name))
     }
 
-    /// Makes a task leave or join the host network, and removes that network from the lists. Returns a warning if
-    /// the task is to leave it but had not joined it.
-    fn change_host(
-        joined: &mut Vec<Self>,
-        left: &mut Vec<String>,
-        task: &mut TaskSpec,
+    fn apply(
+        joined: &[Self],
+        left: &[String],
+        spec: &mut ServiceSpec,
+        find: impl Fn(&str) -> Result<NetworkRef, Rejection>,
     ) -> Result<Vec<String>, Failure> {
-        let (mut unjoined, is_host) = (Vec::new(), |join: &Self| join.network == HOST_NETWORK);
-        if left.iter().any(|name| name == HOST_NETWORK) {
-            unjoined = absent("--network-rm", &[HOST_NETWORK], |_| task.is_on_host());
-            task.set_on_host(false);
-            left.retain(|name| name != HOST_NETWORK);
+        let find = |name: &str| find(name).map_err(|rejection| Failure::failed(rejection.to_string()));
+        let mut warnings = Vec::new();
+        for name in left {
+            let network = find(name)?;
+            warnings.extend(absent("--network-rm", &[name], |_| network.is_attached(spec)));
+            network.detach(spec);
         }
-        if joined.iter().any(|join| is_host(join) && !join.aliases.is_empty()) {
-            return Err(Failure::usage(NO_ALIASES));
+        for Self(joined) in joined {
+            let network = find(&joined.network)?;
+            network.check_aliases(joined).map_err(|rejection| Failure::usage(rejection.to_string()))?;
+            if let Some(id) = network.id() {
+                spec.endpoint.aliases.remove(&id);
+            }
+            network.attach(spec, joined);
         }
-        if joined.iter().any(is_host) {
-            task.set_on_host(true);
-            joined.retain(|join| !is_host(join));
-        }
-        Ok(unjoined)
+        Ok(warnings)
     }
 }
 
@@ -196,6 +176,7 @@ impl fmt::Display for TargetPort {
 mod tests {
     use super::*;
     use clap::Parser;
+    use rswarm_control::NetworkId;
     use rswarm_control::model::ContainerSpec;
 
     #[derive(Parser)]
@@ -222,27 +203,44 @@ mod tests {
     }
 
     #[test]
-    fn the_nodes_own_network_is_joined_and_left_like_others() {
-        let mut task = TaskSpec { containers: vec![ContainerSpec::new("i")], ..TaskSpec::default() };
+    fn networks_are_joined_and_left() {
+        const BACK: NetworkId = NetworkId(1);
+        let mut spec = ServiceSpec::new("web", 1, ContainerSpec::new("i"));
         let mut change = |joined: &[&str], left: &[&str]| {
-            let joined: Result<Vec<Join>, String> = joined.iter().map(|text| text.parse()).collect();
-            let mut joined = joined?;
-            let mut left: Vec<String> = left.iter().map(ToString::to_string).collect();
-            let unjoined = Join::change_host(&mut joined, &mut left, &mut task);
-            let unjoined = unjoined.map_err(|failure| failure.to_string())?;
-            Ok::<_, String>((task.is_on_host(), joined.len() + left.len(), unjoined.len()))
+            let left: Vec<String> = left.iter().map(ToString::to_string).collect();
+            let find =
+                |name: &str| Ok(if name == "host" { NetworkRef::Host } else { NetworkRef::Overlay(BACK) });
+            let warnings =
+                Join::apply(&joins(joined), &left, &mut spec, find).map_err(|failure| failure.exit)?;
+            let aliases: Vec<&str> = spec.endpoint.aliases.values().flatten().map(String::as_str).collect();
+            Ok((spec.task.is_on_host(), spec.task.networks.len(), aliases.join(","), warnings.len()))
         };
-        assert_eq!(change(&["host", "back"], &["default"]), Ok((true, 2, 0)), "the others are left to do");
-        assert_eq!(change(&["back"], &["host"]), Ok((false, 1, 0)));
-        assert_eq!(change(&[], &["host"]), Ok((false, 0, 1)), "it had not joined");
-        assert_eq!(change(&["name=host,alias=db"], &[]), Err(NO_ALIASES.to_owned()));
+        assert_eq!(change(&["name=back,alias=db"], &[]), Ok((false, 1, "db".into(), 0)));
+        assert_eq!(change(&["name=back,alias=store"], &[]), Ok((false, 1, "store".into(), 0)));
+        assert_eq!(change(&["host"], &["back"]), Ok((true, 0, String::new(), 0)));
+        assert_eq!(change(&["back"], &["host"]), Ok((false, 1, String::new(), 0)));
+        assert_eq!(change(&[], &["host"]), Ok((false, 1, String::new(), 1)), "it had not joined");
+        assert_eq!(change(&["name=host,alias=db"], &[]), Err(crate::failure::Exit::Usage));
+    }
+
+    #[test]
+    fn the_leader_resolves_networks_without_aliases() {
+        assert_eq!(
+            Join::names(&joins(&["back", "host", "name=back"])),
+            Some(vec!["back".into(), "host".into()])
+        );
+        assert_eq!(Join::names(&joins(&["front", "name=back,alias=db"])), None);
+    }
+
+    fn joins(options: &[&str]) -> Vec<Join> {
+        options.iter().map(|option| option.parse().expect("a valid option")).collect()
     }
 
     #[test]
     fn a_network_is_joined_under_other_names_too() {
-        let join = |network: &str, aliases: &[&str]| Join {
-            network: network.into(),
-            aliases: aliases.iter().map(ToString::to_string).collect(),
+        let join = |network: &str, aliases: &[&str]| {
+            let aliases = aliases.iter().map(ToString::to_string).collect();
+            Join(Joined { network: network.into(), aliases, address: None })
         };
         assert_eq!("back".parse(), Ok(join("back", &[])));
         assert_eq!("name=back".parse(), Ok(join("back", &[])));

@@ -228,7 +228,6 @@ impl Common {
                 )));
             }
         }
-        let is_job = spec.mode.is_job();
         let task = Arc::make_mut(&mut spec.task);
         set(&mut task.resources.limits.nano_cpus, self.limit_cpu);
         set(&mut task.resources.limits.memory_bytes, self.limit_memory);
@@ -239,10 +238,7 @@ impl Common {
             RestartArg::OnFailure => RestartCondition::OnFailure,
             RestartArg::Any => RestartCondition::Any,
         });
-        // In a job, a task that has succeeded is not run again.
-        let default_value = (is_job && task.restart.condition == RestartCondition::Any)
-            .then_some(RestartCondition::OnFailure);
-        set(&mut task.restart.condition, condition.or(default_value));
+        set(&mut task.restart.condition, condition);
         set(&mut task.restart.delay, self.restart_delay);
         let attempts = self.restart_max_attempts.map(|max| Some(max).filter(|max| *max > 0));
         set(&mut task.restart.max_attempts, attempts);

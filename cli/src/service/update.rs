@@ -120,9 +120,9 @@ impl Update {
         let mut client = cx.client().await?;
         let service = find(&mut client, &name).await.with_context(what)?;
         let mut spec = service.spec.clone();
-        let joined = self.network_add.clone();
-        let mut absent =
-            Join::change(&mut client, joined, &self.network_rm, &mut spec).await.with_context(what)?;
+        let mut absent = Join::change(&mut client, &self.network_add, &self.network_rm, &mut spec)
+            .await
+            .with_context(what)?;
         if spec.task.networks.is_empty() && !spec.task.is_on_host() {
             let failure = Failure::failed("the service must be attached to at least one network");
             return Err(failure.help("add another network with --network-add")).with_context(what);

@@ -11,10 +11,9 @@ use crate::service::results::finish;
 use crate::service::{anonymous, wait};
 use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
-use rswarm_control::model::Mount;
+use rswarm_control::admission::limit_created_paths;
 use rswarm_formats::files::Declared;
 use rswarm_proto::v1::planned_request::What;
-use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -104,7 +103,8 @@ pub async fn deploy(
     let (is_compose, names) = (mode.compose.is_some(), declared.services.keys().cloned().collect::<Vec<_>>());
     if is_compose {
         anonymous::warn_of_takeover(cx, &mut client, &names).await?;
-        cx.warn(&limit_created_paths(&mut declared))?;
+        let specs = declared.services.values().map(|service| &service.spec);
+        cx.warn(&limit_created_paths(specs, &mut declared.create_paths, |path| Path::new(path).exists()))?;
     }
     let declared_set =
         request(&mut client, name, source.origin(), declared, mode, options.resolve_image).await;
@@ -129,23 +129,4 @@ pub async fn deploy(
 /// Whether a service mounts a volume, which may have replaced a relative path.
 fn has_volumes(declared: &Declared) -> bool {
     declared.services.values().any(|service| service.spec.task.volumes().next().is_some())
-}
-
-/// Prevents nodes from creating an empty directory for a read-only path that exists locally. Returns warnings about
-/// paths that are missing locally too, for which Compose would mount an empty directory.
-fn limit_created_paths(declared: &mut Declared) -> Vec<String> {
-    let mounts = || declared.services.values().flat_map(|service| service.spec.task.mounts());
-    let written: BTreeSet<&str> = mounts().filter_map(Mount::data_path).collect();
-    let read: BTreeSet<&str> =
-        mounts().filter_map(Mount::input_path).filter(|path| !written.contains(path)).collect();
-    declared.create_paths.retain(|path| !read.contains(path.as_str()) || !Path::new(path).exists());
-    let missing = read.into_iter().filter(|path| declared.create_paths.contains(*path));
-    missing
-        .map(|path| {
-            format!(
-                "{path} does not exist locally; a new service gets an empty directory if it is also missing on \
-                 its node"
-            )
-        })
-        .collect()
 }

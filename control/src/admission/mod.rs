@@ -5,9 +5,11 @@
 
 mod addresses;
 mod api_socket;
+mod attachment;
 mod cluster;
 mod content;
 mod data_guard;
+mod defaults;
 mod dependencies;
 mod files;
 mod http;
@@ -28,15 +30,17 @@ mod volume;
 pub use crate::address_pools::DEFAULT_NETWORK;
 pub use crate::lookup::{
     TaskSelection, find_any, find_content, find_network, find_node, find_running_task, find_service,
-    find_started_task, find_task,
+    find_started_task, find_task, no_such_service_or_task,
 };
 pub use crate::model::{ContentSpec, DeclaredService, DeclaredSet, Joined, NetworkSpec};
 pub use crate::rejection::Rejection;
 pub(crate) use crate::rejection::no_cluster;
 pub use crate::state::RequestResult;
 pub use crate::support::has_level;
+pub use attachment::NetworkRef;
 pub use cluster::{Init, first_ids, init};
 pub use data_guard::DataPolicy;
+pub use defaults::{allow_completion, apply_job_defaults, generate_name};
 pub use node::{Join, NodeUpdate, Session};
 pub use offline::EmptyCluster;
 pub(crate) use pending::activate;
@@ -45,7 +49,9 @@ pub use restore::{BootstrapNode, RESTORE_OFFSET, Restored, restore, restore_numb
 pub use uploads::introduced as introduced_uploads;
 pub use volume::VolumeAction;
 
-pub use set::{Done, Outcome, Owned, field_names, find_release, outcomes, owners, set_warnings};
+pub use set::{
+    Done, Outcome, Owned, field_names, find_release, limit_created_paths, outcomes, owners, set_warnings,
+};
 
 use crate::ids::{NodeId, PayloadId, RaftId};
 use crate::level;

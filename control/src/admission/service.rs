@@ -1,13 +1,12 @@
 //! Requests about services.
 
 use super::{
-    Admitted, Rejection, RequestResult, api_socket, content, dependencies, find_network, find_service, http,
-    names, no_cluster, out_of_sequence,
+    Admitted, Rejection, RequestResult, api_socket, content, dependencies, find_service, http, names,
+    no_cluster, out_of_sequence,
 };
-use super::{addresses, stop, validate};
+use super::{addresses, attachment, stop, validate};
 use crate::allocator;
 use crate::hidden;
-use crate::host_network;
 use crate::ids::ServiceId;
 use crate::model::{
     Endpoint, Meta, Rollout, Service, ServiceSpec, Spelling, TaskSpec, UpdateState, UpdateStatus,
@@ -196,13 +195,8 @@ fn complete(
             "the request is too large: preserving its original form would take more than 256 KiB",
         );
     }
+    attachment::attach_named(state, networks, &mut spec)?;
     let task = Arc::make_mut(&mut spec.task);
-    for name in networks {
-        match host_network::is_meant(state, name) {
-            true => task.set_on_host(true),
-            false => task.networks.push(find_network(state, name)?.id),
-        }
-    }
     if task.networks.is_empty() && !task.is_on_host() {
         task.networks.push(cluster.default_network);
     }

@@ -9,7 +9,8 @@ use super::read::{self, Absent};
 use super::service::{described, sparse_spec, spec as full_spec};
 use super::value::{Struct, Value};
 use rswarm_control::NetworkId;
-use rswarm_control::model::{RestartCondition, Service, ServiceSpec, Spelling};
+use rswarm_control::admission::{NetworkRef, apply_job_defaults};
+use rswarm_control::model::{Service, ServiceSpec, Spelling};
 use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -88,13 +89,6 @@ pub fn record(
         spelling.differences = json!(differences).to_string();
     }
     spec.spelling = Some(spelling);
-}
-
-/// Makes a job's tasks able to complete. Docker treats the restart condition `any` of a job as `on-failure`.
-pub fn let_job_complete(spec: &mut ServiceSpec) {
-    if spec.mode.is_job() && spec.task.restart.condition == RestartCondition::Any {
-        Arc::make_mut(&mut spec.task).restart.condition = RestartCondition::OnFailure;
-    }
 }
 
 /// What a client's view of a service depends on.
@@ -258,8 +252,8 @@ fn respell(spec: &ServiceSpec, differences: &str) -> Json {
 }
 
 fn meaning(json: &Json, absent: Absent) -> Option<ServiceSpec> {
-    let mut spec = read::service(json, absent).ok()?.0.resolved(str::parse::<NetworkId>).ok()?;
-    let_job_complete(&mut spec);
+    let mut spec = read::service(json, absent).ok()?.0.resolved(str::parse::<NetworkRef>).ok()?;
+    apply_job_defaults(&mut spec);
     Some(spec)
 }
 

@@ -2,9 +2,10 @@
 
 use crate::strategies::Sample;
 use proptest::prelude::*;
+use rswarm_control::PayloadId;
+use rswarm_control::admission::NetworkRef;
 use rswarm_control::admission::NetworkSpec;
 use rswarm_control::model::*;
-use rswarm_control::{NetworkId, PayloadId};
 use rswarm_formats::docker::read::{self, Absent};
 use rswarm_formats::docker::task_list::TaskList;
 use rswarm_formats::docker::value::Value;
@@ -57,7 +58,7 @@ pub(crate) fn written(spec: &ServiceSpec) -> Json {
 fn read(json: &Json, absent: Absent) -> ServiceSpec {
     let (draft, notes) = read::service(json, absent).unwrap_or_else(|rejected| panic!("{rejected}"));
     assert!(notes.is_empty(), "{notes:?}");
-    draft.resolved(str::parse::<NetworkId>).expect("networks are shown by their ids")
+    draft.resolved(str::parse::<NetworkRef>).expect("networks are shown by their ids")
 }
 
 proptest! {

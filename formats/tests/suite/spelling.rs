@@ -6,6 +6,7 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use rswarm_control::NetworkId;
+use rswarm_control::admission::{NetworkRef, apply_job_defaults};
 use rswarm_control::model::{Mode, Platform, Service, ServiceSpec};
 use rswarm_formats::docker::read::{self, Absent};
 use rswarm_formats::docker::spelling::{self, View};
@@ -21,8 +22,8 @@ const MAPS: [&str; 4] = ["Labels", "Options", "Sysctls", "DependsOn"];
 fn submit(request: &Json, before: Option<&ServiceSpec>) -> ServiceSpec {
     let absent = before.map_or(Absent::Default, Absent::Kept);
     let (draft, sent, _) = read::submitted_service(request, absent).unwrap_or_else(|error| panic!("{error}"));
-    let mut spec = draft.resolved(str::parse::<NetworkId>).expect("networks are named by their IDs");
-    spelling::let_job_complete(&mut spec);
+    let mut spec = draft.resolved(str::parse::<NetworkRef>).expect("networks are named by their IDs");
+    apply_job_defaults(&mut spec);
     spelling::record(&mut spec, sent, before, |name| name.parse().ok());
     let has_chosen_platforms = spec.has_chosen_platforms();
     let task = Arc::make_mut(&mut spec.task);

@@ -423,12 +423,9 @@ impl Control for FakeDaemon {
         request: Request<pb::ListNetworksRequest>,
     ) -> RpcResult<pb::ListNetworksResponse> {
         let named = request.into_inner().networks;
-        let others = named.into_iter().filter(|name| *name != network().name);
-        let mut networks: Vec<_> =
-            others.map(|name| pb::Network { id: "000000000000p".into(), name, ..network() }).collect();
-        if networks.is_empty() {
-            networks.push(network());
-        }
+        let front = pb::Network { id: "000000000000p".into(), name: "front".into(), ..network() };
+        let mut networks = vec![network(), front];
+        networks.retain(|it| named.is_empty() || named.contains(&it.name) || named.contains(&it.id));
         ok(pb::ListNetworksResponse { networks })
     }
 

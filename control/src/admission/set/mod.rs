@@ -5,6 +5,7 @@
 //! The objects of a set reference each other by name, including those that the set itself creates.
 
 mod compose;
+mod created_paths;
 mod fields;
 mod gate;
 mod owned;
@@ -15,6 +16,7 @@ mod step;
 mod tests;
 mod warnings;
 
+pub use created_paths::limit_created_paths;
 pub use fields::names as field_names;
 pub use owned::{Owned, owners};
 pub use release::find_release;

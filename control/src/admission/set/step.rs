@@ -1,17 +1,17 @@
 //! Admits a single object of an apply set.
 
-use super::super::{Rejection, RequestResult, content, find_network, network, service, uploads, validate};
+use super::super::{Rejection, RequestResult, attachment, content, network, service, uploads, validate};
 use super::fields::merged;
 use super::owned::owner;
 use super::{Owned, compose};
+use crate::allocator;
 use crate::ids::{ContentId, NetworkId, ServiceId};
 use crate::model::{
     ComposeProject, Condition, Endpoint, Mount, Release, Service, ServiceSpec, dependency_order,
 };
-use crate::model::{ContentSpec, Declaration, DeclaredService, DeclaredSet, Joined, Network, NetworkSpec};
+use crate::model::{ContentSpec, Declaration, DeclaredService, DeclaredSet, Network, NetworkSpec};
 use crate::state::{Change, Object, State};
 use crate::time::Timestamp;
-use crate::{allocator, host_network};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -223,12 +223,12 @@ fn declare_service(
     let former = state.service_named(&spec.name);
     let declaration =
         Declaration { compose: project(set, spec, former.map(AsRef::as_ref)), ..of(set, fields) };
-    let (mut spec, mut joined) = (spec.clone(), Vec::new());
+    let mut spec = spec.clone();
     uploads::order(state, set, &mut spec);
     compose::apply_defaults(state, set, fields, &mut spec);
     let Some(service) = former else {
-        join(state, networks, &mut spec, &mut joined)?;
-        let (mut changes, response) = service::create(state, &spec, &joined, now)?;
+        attachment::attach_declared(state, networks, &mut spec)?;
+        let (mut changes, response) = service::create(state, &spec, &[], now)?;
         if let (RequestResult::Service(id), Some(Change::CreateService(new))) =
             (response, changes.first_mut())
         {
@@ -238,13 +238,9 @@ fn declare_service(
         return Ok(changes);
     };
     free(owner(service.declaration.as_ref(), &service.spec.labels), set)?;
-    join(state, networks, &mut spec, &mut joined)?;
+    attachment::attach_declared(state, networks, &mut spec)?;
     let mut spec = merged(&spec, fields, service, &set.owner);
-    if !spec.task.networks.is_empty() {
-        // The networks are not declared, so the service keeps its own.
-        joined.clear();
-    }
-    let update = |spec: &ServiceSpec| service::update(state, &service.id.to_string(), None, spec, &joined);
+    let update = |spec: &ServiceSpec| service::update(state, &service.id.to_string(), None, spec, &[]);
     let (mut changes, _) = update(&spec)?;
     let is_replaced =
         matches!(changes.first(), Some(Change::UpdateService { spec, .. }) if spec.task != service.spec.task);
@@ -322,33 +318,6 @@ fn project(set: &DeclaredSet, spec: &ServiceSpec, former: Option<&Service>) -> O
 
 fn renews_anonymous_volumes(set: &DeclaredSet) -> bool {
     set.compose.as_ref().is_some_and(|project| project.anonymous_generation != 0)
-}
-
-/// Resolves the networks that a service joins, and adds its aliases on them.
-fn join(
-    state: &State,
-    networks: &[Joined],
-    spec: &mut ServiceSpec,
-    joined: &mut Vec<String>,
-) -> Result<(), Rejection> {
-    for Joined { network, aliases, address } in networks {
-        if host_network::is_meant(state, network) {
-            if !aliases.is_empty() {
-                return Err(Rejection::Invalid(host_network::NO_ALIASES.into()));
-            }
-            Arc::make_mut(&mut spec.task).set_on_host(true);
-            continue;
-        }
-        let id = find_network(state, network)?.id;
-        joined.push(id.to_string());
-        if let Some(address) = address {
-            Arc::make_mut(&mut spec.task).addresses.insert(id, *address);
-        }
-        if !aliases.is_empty() {
-            spec.endpoint.aliases.insert(id, aliases.clone());
-        }
-    }
-    Ok(())
 }
 
 /// Removes a network once it is unused. Tasks of a service that was just removed may still be running on it.

@@ -10,9 +10,10 @@ use super::{
     object, ports, rights, waits,
 };
 use crate::draft::{ContentDraft, ServiceDraft};
+use rswarm_control::admission::allow_completion;
 use rswarm_control::model::{
-    Condition, ContainerSpec, EndpointSpec, EnvVar, Labels, OnNodeLoss, Placement, RestartCondition,
-    RestartPolicy, ServiceSpec, TaskResources, TaskSpec, UpdateConfig,
+    Condition, ContainerSpec, EndpointSpec, EnvVar, Labels, OnNodeLoss, Placement, RestartPolicy,
+    ServiceSpec, TaskResources, TaskSpec, UpdateConfig,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -243,14 +244,13 @@ impl Draft {
     fn restart_policy(&mut self, from: &Cursor<'_>) -> RestartPolicy {
         let mut policy = self.restart.take().or(self.legacy_restart.take()).unwrap_or_default();
         let must_end = self.is_awaited || self.mode.is_job();
-        if must_end && policy.condition == RestartCondition::Any {
+        if must_end && allow_completion(&mut policy) {
             if has(from, "restart") || has(from, "deploy.restart_policy.condition") {
                 from.reject(
                     "the restart policy prevents the service from completing, but it is a job or another service waits \
                     for it to complete; use `restart: on-failure`",
                 );
             }
-            policy.condition = RestartCondition::OnFailure;
             self.fields.insert("restart");
         }
         policy
