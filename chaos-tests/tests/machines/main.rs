@@ -9,6 +9,7 @@ mod doctor;
 mod health;
 mod image;
 mod insight;
+mod manual;
 mod modes;
 mod policy;
 mod stopping;

@@ -55,7 +55,7 @@ pub fn of(page: &str, text: &str) -> Vec<Code> {
             |text: &str, is_script| Code { place: format!("{page}:{number}"), text: text.into(), is_script };
         if let Some(opened) = line.strip_prefix("```") {
             language = if language.is_none() { Some(opened) } else { None };
-        } else if language == Some("sh") {
+        } else if let Some(line) = script(language, line, !begun.is_empty()) {
             match line.strip_suffix('\\') {
                 Some(beginning) => begun.push_str(beginning),
                 None => found.push(code(&(std::mem::take(&mut begun) + line), true)),
@@ -67,9 +67,23 @@ pub fn of(page: &str, text: &str) -> Vec<Code> {
     found
 }
 
+/// The part of a line that a reader types: all of it in a script, and what follows the prompt in a transcript.
+fn script<'a>(language: Option<&str>, line: &'a str, is_continued: bool) -> Option<&'a str> {
+    match language? {
+        "sh" => Some(line),
+        "console" if is_continued => Some(line),
+        "console" => {
+            let (node, command) = line.split_once("$ ")?;
+            node.chars().all(char::is_alphanumeric).then_some(command)
+        }
+        _ => None,
+    }
+}
+
 #[test]
 fn scripts_and_spans_are_found() {
-    let page = "Run `a` and `b --c`.\n```sh\nd \\\n  e\nf `g`\n```\n```\nsee `h`\n```\n";
+    let page =
+        "Run `a` and `b --c`.\n```sh\nd \\\n  e\nf `g`\n```\n```\nsee `h`\n```\n```console\nn2$ i\nj\n```\n";
     let found = of("page", page);
     let found: Vec<_> =
         found.iter().map(|code| (&code.place[5..], code.text.as_str(), code.is_script)).collect();
@@ -79,6 +93,7 @@ fn scripts_and_spans_are_found() {
         ("4", "d   e", true),
         ("5", "f `g`", true),
         ("8", "h", false),
+        ("11", "i", true),
     ];
     assert_eq!(found, expected);
 }

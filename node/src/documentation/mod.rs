@@ -6,6 +6,7 @@ mod commands;
 mod first_command;
 mod help;
 mod keys;
+mod links;
 
 use rswarm_control::spelling::edits;
 

@@ -1,0 +1,186 @@
+//! Runs the commands of the tutorial and the how-to guides, as a reader would, and compares their output with the page.
+//!
+//! The conventions that a page must follow are described under "The manual" in `docs/testing.md`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::thread;
+
+use anyhow::{Context as _, Result, bail, ensure};
+
+use crate::cluster::{Cluster, bare_machines, eventually};
+
+/// The first lines that mark a block which cannot run on a lab.
+const MARKS: [&str; 3] = ["# Needs a real server", "# Needs a registry", "# Needs Docker"];
+/// Guides that change nodes or need a healthy cluster. They run in turn, after the others have run concurrently.
+const EXCLUSIVE: [&str; 2] = ["maintenance.md", "production.md"];
+/// The words of commands that change nothing, which are therefore repeated until the cluster has caught up.
+const READS: [&str; 6] = ["curl", "logs", "ls", "ps", "status", "why"];
+/// How the pages abbreviate a join token.
+const TOKEN: &str = "RSWTKN-1-…";
+
+#[test]
+fn the_tutorial_and_the_guides_work_as_written() {
+    let summary = fs::read_to_string(docs().join("SUMMARY.md")).expect("the table of contents");
+    let (exclusive, concurrent): (Vec<_>, Vec<_>) =
+        guides(&summary).into_iter().partition(|page| EXCLUSIVE.contains(page));
+    assert!(exclusive.len() == EXCLUSIVE.len() && !concurrent.is_empty(), "{exclusive:?}, {concurrent:?}");
+    bare_machines("manual", 3, |cluster| {
+        follow(cluster, "tutorial.md")?;
+        thread::scope(|scope| {
+            let readers: Vec<_> =
+                concurrent.iter().map(|page| scope.spawn(move || follow(cluster, page))).collect();
+            readers.into_iter().try_for_each(|reader| reader.join().expect("a page causes no panic"))
+        })?;
+        exclusive.iter().try_for_each(|page| follow(cluster, page))
+    });
+}
+
+#[test]
+fn pages_are_split_into_files_and_commands() {
+    let page = "```yaml\n# a.yaml\nb: c\n```\n```sh\n# Needs a registry.\nd\n```\n\
+                ```console\nn2$ e \\\n  f\ng\n$ h\n```\n```sh\n# a comment\ni\n```\n";
+    let command = |node: &str, line: &str, output: &[&str]| Step::Command {
+        node: node.into(),
+        line: line.into(),
+        output: output.iter().map(ToString::to_string).collect(),
+    };
+    let expected = [
+        Step::File { name: "a.yaml".into(), text: "# a.yaml\nb: c\n".into() },
+        command("n2", "e   f", &["g"]),
+        command("n1", "h", &[]),
+        command("n1", "i", &[]),
+    ];
+    assert_eq!(steps(page).expect("a valid page"), expected);
+    assert!(steps("```sh\n# Needs luck.\na\n```\n").is_err());
+    assert!(steps("```console\na\n```\n").is_err());
+}
+
+#[test]
+fn output_may_differ_only_in_numbers_ages_and_omissions() {
+    for (shown, printed, expected) in [
+        ("web.1  n1  Running 5 seconds ago", "web.2 n3 Running Less than a second ago", true),
+        ("web: converged …", "web: converged, 1 task running", false),
+        ("web: converged, …", "web: converged, 1 task running", true),
+        ("a2 is … down", "b3 is still down", true),
+        ("web.1 Running", "web.1 Failed", false),
+        ("web.1 Running", "web.1 Running (unhealthy)", false),
+    ] {
+        assert_eq!(matches(&stable_words(shown), &stable_words(printed)), expected, "{shown}");
+    }
+}
+
+/// Something that a page tells its reader to do.
+#[derive(Debug, PartialEq)]
+enum Step {
+    File { name: String, text: String },
+    Command { node: String, line: String, output: Vec<String> },
+}
+
+fn docs() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs")
+}
+
+/// The pages in the how-to part of the table of contents.
+fn guides(summary: &str) -> Vec<&str> {
+    let part = summary.lines().skip_while(|line| *line != "# How-to guides").skip(1);
+    let entries = part.take_while(|line| !line.starts_with('#'));
+    entries.filter_map(|line| line.split_once("](")?.1.strip_suffix(')')).collect()
+}
+
+/// Carries out the steps of a page, in a directory of its own.
+fn follow(cluster: &Cluster, page: &str) -> Result<()> {
+    let directory = cluster.lab.directory().join(page);
+    fs::create_dir_all(&directory)?;
+    let first = cluster.address("n1")?.to_string();
+    let mut token = String::new();
+    for step in steps(&fs::read_to_string(docs().join(page))?).with_context(|| format!("docs/{page}"))? {
+        match step {
+            Step::File { name, text } => fs::write(directory.join(name), text)?,
+            Step::Command { node, line, output } => {
+                let typed = line.replace("192.0.2.1", &first).replace(TOKEN, &token);
+                let mut attempt = || {
+                    let printed = run(cluster, &node, &directory, &typed, &output)?;
+                    if let Some(word) = printed.split_whitespace().find(|word| word.starts_with("RSWTKN-")) {
+                        word.clone_into(&mut token);
+                    }
+                    Ok(true)
+                };
+                let result = match line.split_whitespace().any(|word| READS.contains(&word)) {
+                    true => eventually("it prints what the page shows", 10, attempt).map(drop),
+                    false => attempt().map(drop),
+                };
+                result.with_context(|| format!("docs/{page}: {line}"))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Runs a command, which must print every line that the page shows, and fail only if the page shows an error.
+fn run(cluster: &Cluster, node: &str, directory: &Path, line: &str, shown: &[String]) -> Result<String> {
+    let script = format!("cd \"$0\" && {line}");
+    let directory = directory.to_string_lossy();
+    let ran = cluster.lab.node(node).exec(&["bash", "-o", "pipefail", "-c", &script, &directory])?;
+    let printed = format!("{}\n{}", ran.stdout, ran.stderr);
+    let should_fail = shown.iter().any(|line| line.starts_with("Error:"));
+    ensure!((ran.code != 0) == should_fail, "it exits with {}:\n{printed}", ran.code);
+    for line in shown {
+        let words = stable_words(line);
+        let is_printed = printed.lines().any(|printed| matches(&words, &stable_words(printed)));
+        ensure!(is_printed, "the page shows `{line}`, but the output is:\n{printed}");
+    }
+    Ok(printed)
+}
+
+/// The files and commands in the code blocks of a page.
+fn steps(page: &str) -> Result<Vec<Step>> {
+    let mut steps = Vec::new();
+    for block in page.split("```").skip(1).step_by(2) {
+        let (language, text) = block.split_once('\n').context("a code block without lines")?;
+        let first = text.lines().next().unwrap_or_default();
+        if first.starts_with("# Needs") {
+            ensure!(MARKS.iter().any(|mark| first.starts_with(mark)), "`{first}` is none of {MARKS:?}");
+        } else if let ("yaml", Some(name)) = (language, first.strip_prefix("# ")) {
+            steps.push(Step::File { name: name.into(), text: text.into() });
+        } else if ["sh", "console"].contains(&language) {
+            steps.extend(commands(text, language == "console")?);
+        }
+    }
+    Ok(steps)
+}
+
+/// The commands of a script, or of a transcript with prompts and output.
+fn commands(block: &str, has_prompts: bool) -> Result<Vec<Step>> {
+    let mut commands = Vec::new();
+    for line in block.replace("\\\n", "").lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let prompt = line.split_once("$ ").filter(|(node, _)| node.chars().all(char::is_alphanumeric));
+        match (if has_prompts { prompt } else { Some(("", line)) }, commands.last_mut()) {
+            (Some((node, line)), _) => {
+                let node = if node.is_empty() { "n1" } else { node };
+                commands.push(Step::Command { node: node.into(), line: line.into(), output: Vec::new() });
+            }
+            (None, Some(Step::Command { output, .. })) => output.push(line.into()),
+            (None, _) => bail!("`{line}` has no prompt and follows no command"),
+        }
+    }
+    Ok(commands)
+}
+
+/// The words of a line that are the same in every run, so no IDs, node names, numbers or ages.
+fn stable_words(line: &str) -> Vec<&str> {
+    const AGES: [&str; 8] = ["less", "than", "about", "a", "second", "seconds", "minute", "minutes"];
+    let is_age = |word: &str| AGES.contains(&word.trim_matches(['(', ')', ';']).to_lowercase().as_str());
+    line.split_whitespace()
+        .filter(|word| !word.contains(|c: char| c.is_ascii_digit()) && !is_age(word))
+        .collect()
+}
+
+/// Whether the words are equal, where `…` stands for any number of words.
+fn matches(shown: &[&str], printed: &[&str]) -> bool {
+    match shown.split_first() {
+        None => printed.is_empty(),
+        Some((&"…", rest)) => (0..=printed.len()).any(|skipped| matches(rest, &printed[skipped..])),
+        Some((word, rest)) => printed.first() == Some(word) && matches(rest, &printed[1..]),
+    }
+}
