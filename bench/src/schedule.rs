@@ -176,6 +176,7 @@ pub fn report(task: &Task, message: &str) -> Option<Change> {
         ready: None,
         closed_ports: Default::default(),
         exposed_port: Default::default(),
+        reason: None,
     }))
 }
 

@@ -40,6 +40,7 @@ impl From<&Status> for Error {
         let message = status.message();
         let failed = |what: &str| Self { reason: Reason::of(status), ..Self::new(status.code(), what) };
         match status.code() {
+            // This text is tonic's. It has no code of its own, and no typed source once a daemon has relayed it.
             Code::Unavailable if message.is_empty() || message.contains("transport error") => {
                 failed("lost the connection to the daemon").help("check the daemon log and `rswarm status`")
             }

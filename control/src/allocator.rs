@@ -5,8 +5,8 @@
 
 use crate::ids::{NetworkId, ServiceId};
 use crate::model::{
-    Endpoint, EndpointMode, EndpointSpec, Network, Node, NodeStatus, Observed, PortSpec, Protocol,
-    PublishedPort, ServiceSpec, Subnet, Task,
+    Endpoint, EndpointMode, EndpointSpec, Network, Node, NodeStatus, Observed, PendingReason, PortSpec,
+    Protocol, PublishedPort, ServiceSpec, Subnet, Task,
 };
 use crate::plan::PlanBuilder;
 use crate::state::{Change, Owner, State};
@@ -36,8 +36,7 @@ pub(crate) fn allocate(builder: &mut PlanBuilder) {
         reclaim(builder, &task);
         match addresses(builder.state(), &task, &reserved, &mut used_up) {
             Ok(addresses) => builder.propose(Change::Allocate { task: task.id, addresses }),
-            Err(note) if note != task.note => builder.propose(Change::Note { task: task.id, note }),
-            Err(_) => {}
+            Err(note) => builder.note(&task, &note, Some(PendingReason::Other)),
         }
     }
 }

@@ -85,6 +85,8 @@ pub const ROLLOUTS: u32 = 7;
 pub const COMPOSE: u32 = 7;
 /// The level from which routes have options, the cluster has settings for them, and certificates record their CA.
 pub const HTTP_OPTIONS: u32 = 7;
+/// The level from which reason codes are stored. Below it, they are [derived from messages](crate::legacy).
+pub const REASON_CODES: u32 = 7;
 
 /// The level from which a daemon supports everything in a task's spec. An older one would silently ignore
 /// some of it.

@@ -1,7 +1,7 @@
 //! The plan builder: the state that a reconcile pass reads, and the changes that it collects.
 
 use crate::ids::{NodeId, ServiceId, TaskId};
-use crate::model::{Desired, Node, Slot, Task};
+use crate::model::{Desired, Node, PendingReason, Slot, Task};
 use crate::state::{Change, NewTask, State, Transaction};
 use crate::time::Timestamp;
 use std::any::Any;
@@ -57,6 +57,14 @@ impl PlanBuilder {
     pub(crate) fn propose(&mut self, change: Change) {
         self.turn.apply(&change).expect("a planned change must apply to the state that it was derived from");
         self.plan.changes.push(change);
+    }
+
+    /// Records why a task is waiting, unless that is already recorded.
+    pub(crate) fn note(&mut self, task: &Task, note: &str, reason: Option<PendingReason>) {
+        let reason = reason.filter(|_| self.state().level() >= crate::level::REASON_CODES);
+        if note != task.note || reason != task.status.pending_reason {
+            self.propose(Change::Note { task: task.id, note: note.to_owned(), reason });
+        }
     }
 
     /// Requests another pass at `when`, even if nothing else happens.

@@ -172,6 +172,7 @@ impl Testbed {
             ready,
             closed_ports: Default::default(),
             exposed_port: Default::default(),
+            reason: None,
         }
     }
 

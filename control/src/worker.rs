@@ -7,14 +7,16 @@
 use crate::assignment::{AssignedTask, Assignment};
 use crate::ids::{NodeId, PayloadId, TaskId};
 use crate::liveness::{LEASE, LEASE_GRACE};
-use crate::model::{Desired, Health, Observed, TaskResources, TaskSpec};
+use crate::model::{Desired, Health, Observed, TaskReason, TaskResources, TaskSpec};
 use crate::shutdown::{DEFAULT_GRACE, INTERRUPTED};
 use crate::state::Report;
 use crate::time::Timestamp;
+use message::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 mod eviction;
+mod message;
 mod volume_exclusion;
 
 /// The tasks that a node holds, and the next steps for them.
@@ -100,7 +102,7 @@ pub enum Action {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub enum Observation {
-    /// The task is being prepared; the text describes the progress.
+    /// The task is being prepared. The text names what it is blocked on; it is empty if nothing blocks it.
     Preparing(String),
     /// The task can be started.
     Prepared,
@@ -135,6 +137,8 @@ pub enum Observation {
         /// The error; empty if there was none.
         error: String,
     },
+    /// The task has exited with this code after the kernel killed one of its processes for lack of memory.
+    OutOfMemory(i32),
     /// The task was lost together with the machine or the daemon's state, as the message explains. It is replaced
     /// immediately, regardless of its restart policy.
     Lost(String),
@@ -151,8 +155,8 @@ struct LocalTask {
     pending: PendingRequest,
     /// The grace period of the last request to stop; the longest possible before the first.
     grace: Duration,
-    message: String,
-    error: String,
+    message: Message,
+    error: Message,
     exit_code: Option<i32>,
     pid: Option<u32>,
     /// Whether the task was stopped because the lease had expired.
@@ -388,7 +392,7 @@ fn step(
             Some(_) => {
                 // A task is started only once, even if its container has vanished.
                 new.observed = Observed::Orphaned;
-                new.error = "its container is gone; the node's state was lost".into();
+                new.error = Message::plain("its container is gone; the node's state was lost");
                 effects.push(Action::Report(new.report(id, node)));
             }
             None => {
@@ -472,15 +476,6 @@ fn update_retry_delay(refusals: u32) -> Duration {
 /// connections.
 pub const UNROUTE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The prefix of a running task's error message if its new limits or files could not be applied.
-pub const UNTUNED: &str = "has not been given ";
-
-/// The prefix of a task's status message while its preparation or start is blocked.
-pub const WAITING_FOR: &str = "waiting for ";
-
-/// The exit reason of an OOM-killed container, whether it hit its own limit or the machine ran out of memory.
-pub const OUT_OF_MEMORY: &str = "killed by the kernel: out of memory";
-
 /// The error of a fenced task that its node stopped by itself.
 pub const FENCED: &str = "stopped by its node, which could not reach the managers";
 
@@ -495,8 +490,8 @@ impl LocalTask {
             observed: Observed::Accepted,
             pending: PendingRequest::Nothing,
             grace: Duration::MAX,
-            message: String::new(),
-            error: String::new(),
+            message: Message::default(),
+            error: Message::default(),
             exit_code: None,
             pid: None,
             fenced: false,
@@ -533,15 +528,18 @@ impl LocalTask {
         match observation {
             // A late result of a probe must not bring the task back into load balancing.
             Observation::Ready | Observation::Unhealthy(_) | Observation::Degraded(_) if self.evicted => {}
-            Observation::Ended { exit_code, .. } if self.evicted => self.interrupt(exit_code, unwanted),
             Observation::Unpreparable(_) if self.evicted => self.interrupt(None, unwanted),
             Observation::Interrupted(exit_code) => self.interrupt(exit_code, unwanted),
             // The message is stale: its step has already finished.
             Observation::Preparing(_)
                 if self.observed >= Observed::Ready && self.pending != PendingRequest::Start => {}
-            Observation::Preparing(message) => {
+            Observation::Preparing(awaited) => {
                 settle(self, Observed::Preparing, PendingRequest::Nothing);
-                self.message = message;
+                self.message = if awaited.is_empty() {
+                    Message::default()
+                } else {
+                    Message::new(TaskReason::Blocked, &awaited)
+                };
             }
             Observation::Prepared => {
                 settle(self, Observed::Ready, PendingRequest::Prepare);
@@ -558,7 +556,7 @@ impl LocalTask {
             Observation::StartupProbeFailed(text)
                 if self.health == Health::Starting && self.message.is_empty() =>
             {
-                self.message = format!("not healthy yet: {text}");
+                self.message = Message::new(TaskReason::StartupProbeFailed, &text);
             }
             Observation::Healthy if !is_unhealthy && self.pid.is_some() => {
                 settle(self, Observed::Running, PendingRequest::Start);
@@ -571,7 +569,8 @@ impl LocalTask {
             Observation::Unhealthy(ref text) | Observation::Degraded(ref text) if self.pid.is_some() => {
                 self.stopping_unhealthy = matches!(observation, Observation::Unhealthy(_));
                 let colon = if text.is_empty() { "" } else { ": " };
-                (self.health, self.error) = (Health::Unhealthy, format!("unhealthy container{colon}{text}"));
+                self.health = Health::Unhealthy;
+                self.error = Message::new(TaskReason::Unhealthy, &format!("{colon}{text}"));
                 self.message.clear();
             }
             Observation::Ready => {
@@ -581,7 +580,7 @@ impl LocalTask {
             Observation::Unready(text) if self.ready != Some(false) => {
                 self.ready = Some(false);
                 if self.message.is_empty() {
-                    self.message = format!("not ready: {text}");
+                    self.message = Message::new(TaskReason::NotReady, &text);
                 }
             }
             // The observation contains nothing new, or the task no longer has a container.
@@ -611,54 +610,69 @@ impl LocalTask {
                         .is_some_and(|applied_config| !applied_config.payloads.is_empty());
                     // Older managers and scripts match this exact text for a task without files.
                     let rejected = if has_files { "limits and files" } else { "limits" };
-                    self.error = format!("{UNTUNED}the {rejected} asked for: {text}");
+                    self.error = Message::new(
+                        TaskReason::UpdateRejected,
+                        &format!("the {rejected} asked for: {text}"),
+                    );
                 }
                 (self.refusals, self.refused) = (self.refusals.saturating_add(1), true);
             }
             Observation::Unpreparable(error) => {
                 let observed = if stopping || unwanted { Observed::Shutdown } else { Observed::Rejected };
-                self.end(observed, None, error);
-            }
-            Observation::Ended { exit_code, .. } if self.fenced => {
-                self.end(Observed::Orphaned, exit_code, FENCED.into());
+                self.end(observed, None, Message::plain(error));
             }
             Observation::Ended { exit_code, error } => {
-                let observed = match exit_code {
-                    _ if stopping || unwanted => Observed::Shutdown,
-                    _ if is_unhealthy => Observed::Failed,
-                    Some(0) if error.is_empty() => Observed::Completed,
-                    Some(_) | None => Observed::Failed,
-                };
-                let error = match observed {
-                    Observed::Failed if is_unhealthy && !self.warning.is_empty() => {
-                        format!("{}; it {}", self.error, self.warning)
-                    }
-                    Observed::Failed if is_unhealthy => std::mem::take(&mut self.error),
-                    // A task that was asked to stop and was killed by a signal did not fail.
-                    Observed::Shutdown if exit_code.is_some_and(|code| code > 128) => String::new(),
-                    _ => error,
-                };
-                self.end(observed, exit_code, error);
+                self.exit(exit_code, Message::plain(error), stopping, unwanted)
+            }
+            Observation::OutOfMemory(code) => {
+                self.exit(Some(code), Message::new(TaskReason::OutOfMemory, ""), stopping, unwanted);
             }
             Observation::Lost(error) => {
                 let observed = if stopping || unwanted { Observed::Shutdown } else { Observed::Orphaned };
-                self.end(observed, None, error);
+                self.end(observed, None, Message::plain(error));
             }
-            Observation::Gone => self.end(Observed::Orphaned, None, "its container is gone".into()),
+            Observation::Gone => self.end(Observed::Orphaned, None, Message::plain("its container is gone")),
         }
         before != snapshot(self)
+    }
+
+    /// Records that the task has exited, or could not be started.
+    fn exit(&mut self, exit_code: Option<i32>, error: Message, stopping: bool, unwanted: bool) {
+        if self.evicted {
+            return self.interrupt(exit_code, unwanted);
+        }
+        if self.fenced {
+            return self.end(Observed::Orphaned, exit_code, Message::plain(FENCED));
+        }
+        let observed = match exit_code {
+            _ if stopping || unwanted => Observed::Shutdown,
+            _ if self.stopping_unhealthy => Observed::Failed,
+            Some(0) if error.is_empty() => Observed::Completed,
+            Some(_) | None => Observed::Failed,
+        };
+        let error = match observed {
+            Observed::Failed if self.stopping_unhealthy && !self.warning.is_empty() => Message {
+                reason: self.error.reason,
+                text: format!("{}; it {}", self.error.text, self.warning),
+            },
+            Observed::Failed if self.stopping_unhealthy => std::mem::take(&mut self.error),
+            // A task that was asked to stop and was killed by a signal did not fail.
+            Observed::Shutdown if exit_code.is_some_and(|code| code > 128) => Message::default(),
+            _ => error,
+        };
+        self.end(observed, exit_code, error);
     }
 
     /// Marks a task as stopped by a node shutdown. If the managers did not request the stop, it is reported as
     /// `Orphaned`, the only state that restart policies do not count.
     fn interrupt(&mut self, exit_code: Option<i32>, unwanted: bool) {
         match unwanted {
-            true => self.end(Observed::Shutdown, exit_code, String::new()),
-            false => self.end(Observed::Orphaned, exit_code, INTERRUPTED.into()),
+            true => self.end(Observed::Shutdown, exit_code, Message::default()),
+            false => self.end(Observed::Orphaned, exit_code, Message::plain(INTERRUPTED)),
         }
     }
 
-    fn end(&mut self, observed: Observed, exit_code: Option<i32>, error: String) {
+    fn end(&mut self, observed: Observed, exit_code: Option<i32>, error: Message) {
         self.observed = observed;
         self.pending = PendingRequest::Nothing;
         self.message.clear();
@@ -676,8 +690,9 @@ impl LocalTask {
             task,
             node,
             observed: self.observed,
-            message: if self.message.is_empty() { &self.warning } else { &self.message }.clone(),
-            error: self.error.clone(),
+            message: if self.message.is_empty() { &self.warning } else { &self.message.text }.clone(),
+            error: self.error.text.clone(),
+            reason: if self.error.is_empty() { self.message.reason } else { self.error.reason },
             exit_code: self.exit_code,
             pid: self.pid,
             health: self.health,

@@ -4,6 +4,7 @@
 use crate::failpoint;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use rswarm_control::legacy::PANICKED;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -56,9 +57,6 @@ fn records() -> MutexGuard<'static, PanicRecords> {
 pub fn panics() -> Vec<Panic> {
     records().values().cloned().collect()
 }
-
-/// The beginning of a node's warning that its daemon has panicked.
-pub const PANICKED: &str = "its daemon has panicked";
 
 /// The node's warning for the managers, if there was a panic.
 pub fn warning() -> Option<String> {

@@ -1,7 +1,8 @@
 //! Cluster metrics. Only the leader exports those of services, so that sums over all nodes count nothing twice.
 
 use super::text::{Kind, Labels, Text};
-use rswarm_control::lack;
+use rswarm_control::legacy;
+use rswarm_control::model::PendingReason;
 use rswarm_control::problems::Kind as Problem;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::{Desired, Health, NodeStatus, Observed, UpdateState};
@@ -18,12 +19,12 @@ pub(super) struct Cluster {
 
 /// A service's tasks whose desired state is running, counted by state.
 #[derive(Clone, Copy, Debug, Default)]
-struct Tasks<'a> {
+struct Tasks {
     ready: u32,
     starting: u32,
     pending: u32,
     /// Since when the oldest pending task has been waiting for a node, and why.
-    waiting: Option<(u64, &'a str)>,
+    waiting: Option<(u64, Option<PendingReason>)>,
 }
 
 pub(super) fn leads(status: &pb::StatusResponse) -> bool {
@@ -107,8 +108,8 @@ impl Cluster {
             let waits_ms = waiting.map_or(0, |(since_ms, _)| now_ms.saturating_sub(since_ms));
             let mut labels = Labels::one("service", name);
             // The scheduler may not have tried to place the task yet.
-            if let Some((_, note)) = waiting.filter(|(_, note)| !note.is_empty()) {
-                labels = labels.with("reason", lack(note));
+            if let Some((_, Some(reason))) = waiting {
+                labels = labels.with("reason", reason.word());
             }
             (labels, waits_ms as f64 / 1e3)
         });
@@ -157,16 +158,22 @@ impl Cluster {
     }
 }
 
+/// What a pending task lacks; `None` until the scheduler has tried to place it.
+fn pending_reason(task: &pb::Task) -> Option<PendingReason> {
+    let stored = task.status.as_ref().and_then(|status| PendingReason::of(&status.pending_reason));
+    stored.or_else(|| (!task.note.is_empty()).then(|| legacy::pending_reason(&task.note)))
+}
+
 /// The tasks whose desired state is running, by service ID.
-fn tasks(all: &[pb::Task]) -> BTreeMap<&str, Tasks<'_>> {
-    let mut services: BTreeMap<&str, Tasks<'_>> = BTreeMap::new();
+fn tasks(all: &[pb::Task]) -> BTreeMap<&str, Tasks> {
+    let mut services: BTreeMap<&str, Tasks> = BTreeMap::new();
     for task in all.iter().filter(|task| task.desired() == Desired::Running) {
         let tasks = services.entry(task.service.as_str()).or_default();
         match task.observed() {
             Observed::New | Observed::Pending => {
                 tasks.pending += 1;
                 let created_ms = task.meta.as_ref().map_or(u64::MAX, |meta| meta.created_at_ms);
-                let this = (created_ms, task.note.as_str());
+                let this = (created_ms, pending_reason(task));
                 tasks.waiting = Some(tasks.waiting.map_or(this, |oldest| oldest.min(this)));
             }
             Observed::Assigned

@@ -453,8 +453,8 @@ impl World {
         let reports = std::mem::take(&mut leadership.reports);
         let Some(replica) = self.machines[m].replica.as_ref() else { return };
         let (state, at) = (&replica.state, clock.after(&replica.state));
-        let update = reports.values().filter(|report| is_change(state, report) || twice);
-        let mut update: Vec<Report> = update.cloned().collect();
+        let update = reports.values().map(|report| report.clone().at_level(state.level()));
+        let mut update: Vec<Report> = update.filter(|report| is_change(state, report) || twice).collect();
         if self.options.planted == Some(Planted::RunsTooSoon) {
             for report in update.iter_mut().filter(|report| report.observed == Observed::Starting) {
                 (report.observed, report.health) = (Observed::Running, Health::Healthy);

@@ -529,7 +529,7 @@ fn brief(change: &Change) -> String {
         Change::CreateTask(new) => format!("task {} {}.{} {}", new.id, new.service, new.slot, new.desired),
         Change::Allocate { task, .. } => format!("allocate {task}"),
         Change::Assign { task, node, .. } => format!("{task}→{node}"),
-        Change::Note { task, note } => format!("{task} waits: {note}"),
+        Change::Note { task, note, .. } => format!("{task} waits: {note}"),
         Change::SetDesired { task, desired } => format!("{task} wanted {desired}"),
         Change::Report(report) => format!("{} is {}", report.task, report.observed),
         Change::EndTask { task, observed, .. } => format!("{task} ends {observed}"),

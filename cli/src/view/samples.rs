@@ -44,6 +44,7 @@ pub fn node(hostname: &str, id: u64) -> Node {
             packet_max: 1430,
             shutting_down: false,
             restarting: false,
+            panic_warning: String::new(),
             shared_paths: Vec::new(),
             routes: Vec::new(),
         },

@@ -3,8 +3,7 @@
 use super::DisplayStatus;
 use crate::output::units::memory;
 use rswarm_control::health::health_text;
-use rswarm_control::model::{self, Desired, Health, Observed, Slot};
-use rswarm_control::worker::OUT_OF_MEMORY;
+use rswarm_control::model::{self, Desired, Health, Observed, Slot, TaskReason};
 use rswarm_control::{ServiceId, Timestamp};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -129,8 +128,8 @@ fn message(task: &model::Task, display_status: DisplayStatus, is_lost: bool) -> 
         (DisplayStatus::Good | DisplayStatus::Ended, _) => String::new(),
         (_, Observed::Running) if !task.is_wanted() => "is being stopped".into(),
         (_, Observed::Running) => health_text(task).unwrap_or_default().trim_matches(['(', ')']).to_owned(),
-        _ if task.status.error == OUT_OF_MEMORY && limit_bytes > 0 => {
-            format!("{OUT_OF_MEMORY}; its limit is {}", memory(limit_bytes))
+        _ if task.reason() == Some(TaskReason::OutOfMemory) && limit_bytes > 0 => {
+            format!("{}; its limit is {}", task.status.error, memory(limit_bytes))
         }
         _ => {
             let message = task.status_text();

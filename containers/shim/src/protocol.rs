@@ -34,10 +34,12 @@ pub const STATE_FILE: &str = "state.json";
 pub const SOCKET_FILE: &str = "shim.sock";
 /// Locked for as long as the shim lives, in the run directory.
 pub const LOCK_FILE: &str = "lock";
-/// The error in the exit record of a container whose lease expired.
+/// The error in the exit record of a container whose lease expired. Older daemons match on it.
 pub const LEASE_OVER: &str = "its lease ran out: its node could not reach the managers";
 /// The error in the exit record of a container that was stopped because its machine shut down.
 pub const SHUT_DOWN: &str = "stopped because its node shut down";
+/// The error in the exit record of a container whose shim died. Older daemons match on it.
+pub const SHIM_LOST: &str = "the container's shim is gone, and with it how the container ended";
 /// The longest line either side accepts on the socket, in bytes.
 pub const LINE_MAX: usize = 64 * 1024;
 
@@ -184,12 +186,46 @@ pub struct Exit {
     pub pid_limit_hit: Option<u64>,
     /// The reason why the container never started, or why its exit was not observed.
     pub error: Option<String>,
+    /// The recorded reason code of `error`. Read [`Exit::reason`] instead, which also covers older records.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason_code: Option<ExitReason>,
     /// The time of the start, in nanoseconds since the epoch; none if the container never started.
     pub started_unix_ns: Option<u64>,
     /// The time of the exit, in nanoseconds since the epoch.
     pub finished_unix_ns: u64,
     /// Log bytes that did not fit on the disk.
     pub log_dropped_bytes: u64,
+}
+
+impl Exit {
+    /// Why the container was stopped or lost, if it did not exit by itself.
+    pub fn reason(&self) -> Option<ExitReason> {
+        self.reason_code.or_else(|| legacy_reason(self.error.as_deref()?))
+    }
+}
+
+/// The cause of an exit that is not the container's own doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ExitReason {
+    /// The container's lease expired.
+    LeaseExpired,
+    /// The machine shut down.
+    NodeShutdown,
+    /// The shim died, so the exit was not observed.
+    ShimLost,
+    /// A reason that a later version has added.
+    #[serde(other)]
+    Unknown,
+}
+
+/// The reason in the error of a shim or daemon up to feature level 6, which records only text.
+fn legacy_reason(error: &str) -> Option<ExitReason> {
+    match error {
+        LEASE_OVER => Some(ExitReason::LeaseExpired),
+        SHIM_LOST => Some(ExitReason::ShimLost),
+        _ => None,
+    }
 }
 
 /// The one line that a shim writes to its standard output once the container has started or failed.
@@ -308,4 +344,32 @@ pub enum Reply {
         /// Whether the process was killed because it timed out.
         timed_out: bool,
     },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exit_records_of_every_version_have_their_reason() {
+        for (fields, reason) in [
+            (
+                r#""error":"its lease ran out: its node could not reach the managers""#,
+                Some(ExitReason::LeaseExpired),
+            ),
+            (
+                r#""error":"the container's shim is gone, and with it how the container ended""#,
+                Some(ExitReason::ShimLost),
+            ),
+            (r#""error":"reworded","reason_code":"node_shutdown""#, Some(ExitReason::NodeShutdown)),
+            (r#""error":"new","reason_code":"from_a_later_version""#, Some(ExitReason::Unknown)),
+            (r#""error":"no such file""#, None),
+        ] {
+            let record = format!(
+                r#"{{"code":137,"oom_killed":false,"finished_unix_ns":1,"log_dropped_bytes":0,{fields}}}"#
+            );
+            let exit: Exit = serde_json::from_str(&record).expect("the record is valid");
+            assert_eq!(exit.reason(), reason, "{record}");
+        }
+    }
 }

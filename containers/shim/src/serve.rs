@@ -10,7 +10,9 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use rswarm_shim::protocol::{Exec, Exit, LEASE_OVER, LINE_MAX, Reply, Request, Running, SHUT_DOWN, boot_ms};
+use rswarm_shim::protocol::{
+    Exec, Exit, ExitReason, LEASE_OVER, LINE_MAX, Reply, Request, Running, SHUT_DOWN, boot_ms,
+};
 use rswarm_shim::record;
 
 use crate::attach::{self, Attachment};
@@ -301,15 +303,14 @@ impl<'a> Shim<'a> {
         self.log.finish();
         let cgroup = self.bundle.launch.cgroup.as_ref();
         let (code, signal) = exit_code(status);
+        let stopped = self.lease_over.then_some((ExitReason::LeaseExpired, LEASE_OVER));
+        let stopped = stopped.or(self.terminated.then_some((ExitReason::NodeShutdown, SHUT_DOWN)));
         let exit = Exit {
             code,
             signal,
             oom_killed: code != 0 && cgroup.is_some_and(|cgroup| cgroup.oom_kills() > 0),
-            error: self
-                .lease_over
-                .then_some(LEASE_OVER)
-                .or(self.terminated.then_some(SHUT_DOWN))
-                .map(Into::into),
+            error: stopped.map(|(_, message)| message.into()),
+            reason_code: stopped.map(|(reason, _)| reason),
             pid_limit_hit: cgroup
                 .and_then(|cgroup| cgroup.pid_limit_hits())
                 .and_then(|(hits, limit)| (code != 0 && hits > 0).then_some(limit)),

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rswarm_shim::cgroup::Cgroup;
 use rswarm_shim::protocol::{
-    Exit, LogDriver, Reply, Request, Running, SHIM_LOG_FILE, STATE_FILE, start_ticks,
+    Exit, ExitReason, LogDriver, Reply, Request, Running, SHIM_LOG_FILE, SHIM_LOST, STATE_FILE, start_ticks,
 };
 use rswarm_shim::record;
 use serde::{Deserialize, Serialize};
@@ -201,8 +201,9 @@ impl Entry {
     }
 }
 
-/// Kills the remaining processes of a container whose shim is dead, and writes the exit record.
-pub(super) fn record_lost_exit(entry: &Entry, code: i32, reason: &str) -> Exit {
+/// Kills the remaining processes of a container whose shim is dead, and writes the exit record. `start_error` is set
+/// if the shim could not be started.
+pub(super) fn record_lost_exit(entry: &Entry, start_error: Option<String>) -> Exit {
     entry.force_kill();
     if let Some(cgroup) = &entry.meta.cgroup {
         if let Err(error) = cgroup.remove(KILL_TIMEOUT) {
@@ -210,9 +211,14 @@ pub(super) fn record_lost_exit(entry: &Entry, code: i32, reason: &str) -> Exit {
         }
         entry.remove_runtime_cgroups(cgroup);
     }
+    let (code, reason_code, error) = match start_error {
+        Some(error) => (125, None, error),
+        None => (super::CODE_LOST, Some(ExitReason::ShimLost), SHIM_LOST.into()),
+    };
     let exit = Exit {
         code,
-        error: Some(reason.into()),
+        error: Some(error),
+        reason_code,
         started_unix_ns: entry.running_record().map(|running| running.started_unix_ns),
         finished_unix_ns: unix_ns(),
         ..Exit::default()

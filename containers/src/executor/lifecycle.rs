@@ -6,8 +6,8 @@ use super::memory_files::MemoryFiles;
 use super::runtime::Runtime;
 use super::shim::{Client, Program};
 use super::{
-    CODE_LOST, Config, ContainerRequest, EVENTS_MAX, Error, Event, Executor, Exit, Inner, KILL_TIMEOUT, LOST,
-    META_FILE, Result, Running, State, apparmor, blocking, bundle, io_error, quota, shims_path,
+    Config, ContainerRequest, EVENTS_MAX, Error, Event, Executor, Exit, Inner, KILL_TIMEOUT, META_FILE,
+    Result, Running, State, apparmor, blocking, bundle, io_error, quota, shims_path,
 };
 use crate::files::Ids;
 use rswarm_control::model::Userns;
@@ -165,7 +165,7 @@ impl Executor {
                 let message = format!("cannot start container {id}: {error}");
                 let lost = entry.clone();
                 let reason = message.clone();
-                let exit = blocking(move || record_lost_exit(&lost, 125, &reason)).await;
+                let exit = blocking(move || record_lost_exit(&lost, Some(reason))).await;
                 self.settle(entry, exit);
                 Err(Error::Start { code: 125, message })
             }
@@ -304,8 +304,7 @@ impl Executor {
         // The container may have exited normally between the two checks.
         let lost = entry.clone();
         let exit =
-            blocking(move || lost.exit_record().unwrap_or_else(|| record_lost_exit(&lost, CODE_LOST, LOST)))
-                .await;
+            blocking(move || lost.exit_record().unwrap_or_else(|| record_lost_exit(&lost, None))).await;
         entry.state.send_replace(State::Exited(exit));
     }
 
@@ -319,9 +318,7 @@ impl Executor {
                 Err(_) => {
                     let _ = entry.wait_for_shim_exit().await;
                     let lost = entry.clone();
-                    let end = move || {
-                        lost.exit_record().unwrap_or_else(|| record_lost_exit(&lost, CODE_LOST, LOST))
-                    };
+                    let end = move || lost.exit_record().unwrap_or_else(|| record_lost_exit(&lost, None));
                     blocking(end).await
                 }
             };

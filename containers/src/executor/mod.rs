@@ -50,7 +50,7 @@ pub use request::{ContainerRequest, Hook, IoLimit, Limits, LogDriver, LogOptions
 use rswarm_control::model::Userns;
 use rswarm_shim::cgroup::{Cgroup, Layout, MissingController};
 pub use rswarm_shim::cgroup::{Pressure, Usage};
-pub use rswarm_shim::protocol::{Exec, Exit, Running, WindowSize};
+pub use rswarm_shim::protocol::{Exec, Exit, ExitReason, Running, WindowSize};
 use rswarm_shim::protocol::{Reply, Request};
 use rswarm_system::seccomp;
 use runtime::Runtime;
@@ -71,10 +71,6 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 const CREATIONS: usize = 32;
 /// The exit code of a container whose exit was not observed.
 const CODE_LOST: i32 = 255;
-/// The error in the exit record of such a container. It is stored on disk, so it must not change; users see the
-/// message from [`ending`].
-pub const LOST: &str = "the container's shim is gone, and with it how the container ended";
-pub use rswarm_control::worker::OUT_OF_MEMORY;
 /// The label with the name of a container's task, such as `web.1`.
 pub const NAME_LABEL: &str = "rswarm.task";
 
@@ -160,11 +156,11 @@ pub fn ending(exit: &Exit) -> String {
         return format!("exited with code {}; it {}", exit.code, pid_limit_warning(limit));
     }
     match (&exit.error, exit.oom_killed, exit.signal) {
-        (Some(error), ..) if error == LOST => {
+        _ if exit.reason() == Some(ExitReason::ShimLost) => {
             "the container's shim is gone, so its exit status is unknown".into()
         }
         (Some(error), ..) => error.clone(),
-        (None, true, _) => OUT_OF_MEMORY.into(),
+        (None, true, _) => rswarm_control::model::TaskReason::OutOfMemory.prefix().into(),
         (None, false, Some(number)) => format!("killed by {}", name(number)),
         (None, false, None) => String::new(),
     }

@@ -118,7 +118,8 @@ pub(super) fn build(
         status: NodeStatus::Unknown,
         status_since: now,
         message: String::new(),
-        description: bounded(&join.description),
+        // The node's first session adds what depends on the feature level.
+        description: bounded(&join.description).at_level(crate::level::OLDEST),
         session: 0,
         conditions: Vec::new(),
     })
@@ -143,9 +144,7 @@ pub(super) fn open_session(state: &State, session: &Session) -> Admitted {
     }
     let epoch = node.session + 1;
     let (hostname, addr) = (session.hostname.clone(), session.addr.clone());
-    let mut description = bounded(&session.description);
-    description.shutting_down &= state.level() >= crate::level::SHUTDOWN;
-    description.restarting &= state.level() >= crate::level::SHUTDOWN;
+    let description = bounded(&session.description).at_level(state.level());
     Ok((
         vec![Change::OpenSession { node: id, epoch, hostname, addr, description }],
         RequestResult::Session { epoch },

@@ -183,6 +183,7 @@ impl Simulation {
                     ready,
                     closed_ports: Default::default(),
                     exposed_port: Default::default(),
+                    reason: None,
                 }));
             }
         }

@@ -1,11 +1,12 @@
 //! Explains a task's state.
 
 use super::{Explainer, Explanation, Past, Wait, hold_reason};
-use crate::model::{Actor, Desired, NodeStatus, Observed, OnNodeLoss, Service, Step, Task, UpdateOrder};
+use crate::model::{
+    Actor, Desired, NodeStatus, Observed, OnNodeLoss, Service, Step, Task, TaskReason, UpdateOrder,
+};
 use crate::orchestrator::is_given_up;
 use crate::plan::{HoldReason, HoldSubject};
 use crate::time::Timestamp;
-use crate::worker::{UNTUNED, WAITING_FOR};
 use crate::{scheduler, volume_use};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -171,18 +172,18 @@ impl Explainer<'_> {
             Observed::Accepted | Observed::Preparing => {
                 let what = match task.status.message.as_str() {
                     "" => "its image and file systems".to_owned(),
-                    message => message.trim_start_matches(WAITING_FOR).to_owned(),
+                    message => task.detail(TaskReason::Blocked).unwrap_or(message).to_owned(),
                 };
                 waits.push(wait(what, since, None));
             }
             Observed::Starting => {
                 let what = match task.status.message.as_str() {
                     "" => "its container to start and pass its health check, if it has one".to_owned(),
-                    message => message.trim_start_matches(WAITING_FOR).to_owned(),
+                    message => task.detail(TaskReason::Blocked).unwrap_or(message).to_owned(),
                 };
                 waits.push(wait(what, since, None));
             }
-            Observed::Running if task.status.error.starts_with(UNTUNED) => {
+            Observed::Running if task.reason() == Some(TaskReason::UpdateRejected) => {
                 waits.push(wait(format!("updated limits or files: it {}", task.status.error), since, None));
             }
             _ => {}

@@ -29,6 +29,7 @@ mod spelling;
 mod stop_grace;
 mod subnet;
 mod task;
+mod task_reason;
 mod transition;
 mod update;
 mod upload;
@@ -81,6 +82,7 @@ pub use signal::signal_number;
 pub use spelling::Spelling;
 pub use subnet::{ParseSubnetError, Subnet};
 pub use task::{Desired, Observed, Slot, Task, TaskStatus};
+pub use task_reason::{PendingReason, TaskReason};
 pub use transition::{Actor, Step, Transition};
 pub use update::{FailureAction, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus};
 pub use upload::{OnConflict, Upload};
@@ -106,7 +108,7 @@ macro_rules! each_declared {
             Transition Ulimit UpdateConfig UpdateOrder UpdateState UpdateStatus Userns VolumeSpec
             OnConflict Upload PendingSpec ReleaseOutcome Rollout HttpSettings InternalCa Spelling
             ComposeProject CopyLocation MoveStage StaleCopy Volume VolumeCopy VolumeKind VolumeMove VolumeOrigin
-            VolumeReport VolumeScope VolumeState
+            VolumeReport VolumeScope VolumeState PendingReason TaskReason
         }
     };
     ($use:ident: $($type:ident)+) => { $($crate::$type!($use);)+ };

@@ -167,5 +167,26 @@ declare! {
         /// The directories that hold the same files on several nodes. This requires no feature level: only managers
         /// that pin tasks to host paths read it.
         pub shared_paths: Vec<String> [level 0],
+        /// The one of `warnings` that describes the daemon's last panic. Read [`Description::last_panic`] instead.
+        pub panic_warning: String [level 7],
+    }
+}
+
+impl Description {
+    /// The warning about the daemon's last panic, if it has panicked.
+    pub fn last_panic(&self) -> Option<&str> {
+        Some(self.panic_warning.as_str())
+            .filter(|warning| !warning.is_empty())
+            .or_else(|| crate::legacy::panic_warning(&self.warnings))
+    }
+
+    /// Strips the fields that managers at a lower feature level cannot store.
+    pub(crate) fn at_level(mut self, level: u32) -> Self {
+        self.shutting_down &= level >= crate::level::SHUTDOWN;
+        self.restarting &= level >= crate::level::SHUTDOWN;
+        if level < crate::level::REASON_CODES {
+            self.panic_warning.clear();
+        }
+        self
     }
 }

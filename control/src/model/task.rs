@@ -1,7 +1,8 @@
 //! Tasks: single attempts to run one slot of a service.
 
-use super::{Claims, Health, Meta, TaskSpec, Transition};
+use super::{Claims, Health, Meta, PendingReason, TaskReason, TaskSpec, Transition};
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
+use crate::legacy;
 use crate::time::Timestamp;
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -61,6 +62,17 @@ impl Task {
             ("", _, message) => message.to_owned(),
             (error, _, _) => error.to_owned(),
         }
+    }
+
+    /// The cause behind the task's error or, if it has none, behind its message.
+    pub fn reason(&self) -> Option<TaskReason> {
+        self.status.reason.or_else(|| legacy::task_reason(self.status.error_or_message()))
+    }
+
+    /// If the task has this reason, the rest of its message, such as the output of the probe.
+    pub fn detail(&self, reason: TaskReason) -> Option<&str> {
+        let text = self.status.error_or_message();
+        (self.reason() == Some(reason)).then(|| text.strip_prefix(reason.prefix()).unwrap_or(text))
     }
 
     /// Whether the task may be running, or start later.
@@ -213,5 +225,15 @@ declare! {
         pub exposed_port: u16 [level 7],
         /// The ports that routes target but the task does not listen on.
         pub closed_ports: Vec<u16> [level 7],
+        /// The reported reason code. Read [`Task::reason`] instead, which also covers older nodes.
+        pub reason: Option<TaskReason> [level 7],
+        /// The reason code of [`Task::note`], while the task has no node.
+        pub pending_reason: Option<PendingReason> [level 7],
+    }
+}
+
+impl TaskStatus {
+    fn error_or_message(&self) -> &str {
+        if self.error.is_empty() { &self.message } else { &self.error }
     }
 }

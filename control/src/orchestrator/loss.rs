@@ -4,7 +4,7 @@ use crate::ids::ServiceId;
 use crate::model::matching;
 use crate::model::{Node, NodeStatus, OnNodeLoss, Task};
 use crate::plan::PlanBuilder;
-use crate::state::{Change, State};
+use crate::state::State;
 use crate::volume_use;
 use std::sync::Arc;
 
@@ -47,9 +47,7 @@ pub(super) fn explain(builder: &mut PlanBuilder, id: ServiceId) {
             true => why(builder.state(), &task),
             false => String::new(),
         };
-        if note != task.note {
-            builder.propose(Change::Note { task: task.id, note });
-        }
+        builder.note(&task, &note, None);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{Kind, Problem, Severity, Subject};
 use crate::http;
-use crate::route_status::{HostsCertificate, Inspector, RouteProblem, cluster_warnings};
+use crate::route_status::{HostsCertificate, Inspector, RouteProblem, unread_labels};
 use crate::state::State;
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
@@ -50,9 +50,10 @@ pub fn routes(state: &State, certificates: &[HostsCertificate], now: Timestamp) 
             add(routed.service, severity, kind, format!("route {}{more}: {problem}", rules[0]));
         }
     }
-    for (name, warning) in cluster_warnings(state, settings, &[], false) {
-        let text = warning.strip_prefix(&format!("service {name}: ")).unwrap_or(&warning).to_owned();
-        state.service_named(&name).inspect(|service| add(service, Severity::Warning, Kind::Route, text));
+    for service in state.services() {
+        if let Some(warning) = unread_labels(settings, service) {
+            add(service, Severity::Warning, Kind::Route, warning.to_owned());
+        }
     }
     found
 }

@@ -3,12 +3,13 @@
 use super::Kind;
 use crate::ids::ServiceId;
 use crate::model::matching;
-use crate::model::{Availability, Desired, Health, Node, NodeStatus, Observed, Service, Slot, Task};
+use crate::model::{
+    Availability, Desired, Health, Node, NodeStatus, Observed, Service, Slot, Task, TaskReason,
+};
 use crate::orchestrator::{has_finished, is_done, is_given_up};
 use crate::state::State;
 use crate::state::events::{Action, Subject};
 use crate::time::Timestamp;
-use crate::worker::WAITING_FOR;
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -269,11 +270,12 @@ impl<'a> SlotInspector<'a> {
         let (name, status) = (self.display_name(task), &task.status);
         if task.observed == Observed::Running || status.health == Health::Unhealthy {
             let why = task.status_text();
-            let text = match why.strip_prefix("not ready: ").unwrap_or(&why) {
-                why if task.is_kept_unhealthy() => format!("{name} keeps running: {why}"),
-                why if why == task.observed.to_string() => format!("{name} is running but not ready"),
-                why => format!("{name} is running but not ready: {why}"),
-            };
+            let text =
+                match task.detail(TaskReason::NotReady).filter(|_| task.note.is_empty()).unwrap_or(&why) {
+                    why if task.is_kept_unhealthy() => format!("{name} keeps running: {why}"),
+                    why if why == task.observed.to_string() => format!("{name} is running but not ready"),
+                    why => format!("{name} is running but not ready: {why}"),
+                };
             // The status of a task that was ready before does not say when it ceased to be.
             let since = Some(status.at).filter(|_| status.running_at.is_none());
             return Some(SlotProblem {
@@ -285,7 +287,7 @@ impl<'a> SlotInspector<'a> {
         }
         let since = task.meta.created_at.max(task.start_at);
         // A node only reports what a task is waiting for once the wait is already too long.
-        if since.after(SLOW_START_THRESHOLD) > self.now && !status.message.starts_with(WAITING_FOR) {
+        if since.after(SLOW_START_THRESHOLD) > self.now && task.reason() != Some(TaskReason::Blocked) {
             return None;
         }
         let state = task.observed.to_string();

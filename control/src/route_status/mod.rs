@@ -9,6 +9,7 @@ mod warnings;
 
 pub use certificate::{CertificateStatus, HostsCertificate};
 pub use exposure::of_settings as settings_warnings;
+pub(crate) use warnings::unread_labels;
 pub use warnings::{cluster_warnings, service_warnings};
 
 use crate::http::{self, PORTS, Routed};

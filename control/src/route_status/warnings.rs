@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 pub fn service_warnings(state: &State, id: ServiceId) -> Vec<String> {
     let (Some(cluster), Some(service)) = (state.cluster(), state.service(id)) else { return Vec::new() };
     let settings = &cluster.settings;
-    let mut warnings = Vec::from_iter(unread_labels(settings, service));
+    let mut warnings = Vec::from_iter(unread_labels_warning(settings, service));
     let had_routes = service
         .previous
         .last()
@@ -46,7 +46,8 @@ pub fn cluster_warnings(
     all: &[Routed<'_>],
     on_enable: bool,
 ) -> Vec<(String, String)> {
-    let unread = state.services().filter_map(|it| Some((it.spec.name.clone(), unread_labels(settings, it)?)));
+    let unread =
+        state.services().filter_map(|it| Some((it.spec.name.clone(), unread_labels_warning(settings, it)?)));
     let mut warnings: Vec<(String, String)> = unread.collect();
     let gaps = exposure::gaps(all, &http::router(all)).into_iter();
     warnings.extend(gaps.map(|(names, text)| (names[0].to_owned(), text)));
@@ -105,11 +106,13 @@ fn exposure_warnings(settings: &Settings, routed: &Routed<'_>) -> Vec<String> {
     implicit.into_iter().chain(plaintext).collect()
 }
 
+fn unread_labels_warning(settings: &Settings, service: &Service) -> Option<String> {
+    Some(format!("service {}: {}", service.spec.name, unread_labels(settings, service)?))
+}
+
 /// Why a service's labels are not read, although labels are enabled.
-fn unread_labels(settings: &Settings, service: &Service) -> Option<String> {
-    let (spec, name) = (&service.spec, &service.spec.name);
-    let on_container = spec.task.containers.first().is_some_and(|it| labels::has_any(&it.labels));
-    (settings.http_labels && settings.http.labels.is_none() && on_container).then(|| {
-        format!("service {name}: Traefik labels on the container are not read until you run `rswarm http enable` again")
-    })
+pub(crate) fn unread_labels(settings: &Settings, service: &Service) -> Option<&'static str> {
+    let on_container = service.spec.task.containers.first().is_some_and(|it| labels::has_any(&it.labels));
+    (settings.http_labels && settings.http.labels.is_none() && on_container)
+        .then_some("Traefik labels on the container are not read until you run `rswarm http enable` again")
 }

@@ -4,7 +4,7 @@
 use super::node_capacity::{HostPorts, NodeCapacity};
 use crate::level;
 use crate::model::matching;
-use crate::model::{Availability, Effect, NodeStatus, TaskSpec, cdi_name};
+use crate::model::{Availability, Effect, NodeStatus, PendingReason, TaskSpec, cdi_name};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -32,6 +32,27 @@ pub(crate) enum FilterFailure {
     Volume(String),
     /// No node has what the task's volumes need, for this reason.
     NoHome(String),
+}
+
+impl FilterFailure {
+    fn reason(&self) -> PendingReason {
+        match self {
+            Self::Unseen | Self::Paused | Self::Drained | Self::ShuttingDown => PendingReason::Node,
+            Self::Outdated(_) => PendingReason::Version,
+            Self::Constraint(_) => PendingReason::Constraint,
+            Self::Platform => PendingReason::Platform,
+            Self::Taint(_) => PendingReason::Taint,
+            Self::Device(_) => PendingReason::Device,
+            Self::DiskPressure => PendingReason::Disk,
+            Self::Affinity(_) => PendingReason::Other,
+            Self::MaxPerNode(_) => PendingReason::MaxPerNode,
+            Self::Cpus => PendingReason::Cpus,
+            Self::Memory => PendingReason::Memory,
+            Self::Generic(_) => PendingReason::Resources,
+            Self::HostPort(_) => PendingReason::Port,
+            Self::Volume(_) | Self::NoHome(_) => PendingReason::Volume,
+        }
+    }
 }
 
 /// Maximum number of available devices listed when another is missing.
@@ -222,6 +243,11 @@ impl FilterFailures {
         *self.counts.entry(refusal).or_default() += 1;
     }
 
+    /// The reason code of the nodes that came closest to fitting.
+    pub(super) fn reason(&self) -> PendingReason {
+        self.counts.keys().map(FilterFailure::reason).min().unwrap_or(PendingReason::Other)
+    }
+
     /// Each reason as a message, with the number of nodes, in the order of the filters.
     pub(crate) fn reasons(&self) -> Vec<(String, u32)> {
         self.counts.iter().map(|(refusal, count)| (refused(refusal, *count), *count)).collect()
@@ -242,56 +268,36 @@ impl FilterFailures {
 }
 
 pub(super) fn refused(refusal: &FilterFailure, count: u32) -> String {
-    let (nodes, are) = if count == 1 { ("node", "is") } else { ("nodes", "are") };
-    match refusal {
-        FilterFailure::Unseen => format!("{count} {nodes} not ready"),
-        FilterFailure::Paused => format!("{count} {nodes} {are} paused"),
-        FilterFailure::Drained => format!("{count} {nodes} {are} drained"),
-        FilterFailure::ShuttingDown => format!("{count} {nodes} {are} shutting down"),
-        FilterFailure::Outdated(_) => {
-            format!("rswarm is too old for the options asked for on {count} {nodes}")
-        }
-        FilterFailure::Constraint(text) => format!("{text} does not hold on {count} {nodes}"),
-        FilterFailure::Platform => format!("unsupported platform on {count} {nodes}"),
-        FilterFailure::Taint(taint) => format!("taint {taint} is not tolerated on {count} {nodes}"),
-        FilterFailure::Device(name) => format!("there is no device {name} on {count} {nodes}"),
-        FilterFailure::DiskPressure => format!("disk pressure on {count} {nodes}"),
-        FilterFailure::Affinity(rule) => format!("{rule} on {count} {nodes}"),
-        FilterFailure::MaxPerNode(max) => format!("max replicas per node ({max}) reached on {count} {nodes}"),
-        FilterFailure::Cpus => format!("insufficient CPUs on {count} {nodes}"),
-        FilterFailure::Memory => format!("insufficient memory on {count} {nodes}"),
-        FilterFailure::Generic(kind) => format!("insufficient {kind} on {count} {nodes}"),
-        FilterFailure::HostPort(port) => format!("host port {port} already in use on {count} {nodes}"),
-        FilterFailure::Volume(files) => format!("{files}, not on {count} {nodes}"),
-        FilterFailure::NoHome(reason) => format!("waiting for its data: {reason}"),
+    match count {
+        1 => describe(refusal, "1 node", "is"),
+        count => describe(refusal, &format!("{count} nodes"), "are"),
     }
 }
 
-/// Metric label values, each with a substring of the messages that [`refused`] writes. Later filters take precedence,
-/// because such a node came closer to fitting.
-const LACKS: &[(&str, &str)] = &[
-    (", not on ", "volume"),
-    ("waiting for its data: ", "volume"),
-    (" already in use on ", "port"),
-    ("insufficient memory on ", "memory"),
-    ("insufficient CPUs on ", "cpus"),
-    ("insufficient ", "resources"),
-    ("max replicas per node ", "max-per-node"),
-    ("disk pressure on ", "disk"),
-    ("there is no device ", "device"),
-    (" is not tolerated on ", "taint"),
-    ("unsupported platform on ", "platform"),
-    (" does not hold on ", "constraint"),
-    ("rswarm is too old ", "version"),
-    (" shutting down", "node"),
-    (" drained", "node"),
-    (" paused", "node"),
-    (" not ready", "node"),
-];
-
-/// The metric label value for what a pending task lacks, derived from its scheduler note.
-pub fn lack(note: &str) -> &'static str {
-    LACKS.iter().find(|(part, _)| note.contains(part)).map_or("other", |(_, word)| *word)
+/// Says why `nodes`, which is a hostname or a number of nodes, `are` excluded.
+pub(super) fn describe(refusal: &FilterFailure, nodes: &str, are: &str) -> String {
+    match refusal {
+        FilterFailure::Unseen => format!("{nodes} not ready"),
+        FilterFailure::Paused => format!("{nodes} {are} paused"),
+        FilterFailure::Drained => format!("{nodes} {are} drained"),
+        FilterFailure::ShuttingDown => format!("{nodes} {are} shutting down"),
+        FilterFailure::Outdated(_) => {
+            format!("rswarm is too old for the options asked for on {nodes}")
+        }
+        FilterFailure::Constraint(text) => format!("{text} does not hold on {nodes}"),
+        FilterFailure::Platform => format!("unsupported platform on {nodes}"),
+        FilterFailure::Taint(taint) => format!("taint {taint} is not tolerated on {nodes}"),
+        FilterFailure::Device(name) => format!("there is no device {name} on {nodes}"),
+        FilterFailure::DiskPressure => format!("disk pressure on {nodes}"),
+        FilterFailure::Affinity(rule) => format!("{rule} on {nodes}"),
+        FilterFailure::MaxPerNode(max) => format!("max replicas per node ({max}) reached on {nodes}"),
+        FilterFailure::Cpus => format!("insufficient CPUs on {nodes}"),
+        FilterFailure::Memory => format!("insufficient memory on {nodes}"),
+        FilterFailure::Generic(kind) => format!("insufficient {kind} on {nodes}"),
+        FilterFailure::HostPort(port) => format!("host port {port} already in use on {nodes}"),
+        FilterFailure::Volume(files) => format!("{files}, not on {nodes}"),
+        FilterFailure::NoHome(reason) => format!("waiting for its data: {reason}"),
+    }
 }
 
 impl fmt::Display for FilterFailures {
@@ -306,9 +312,11 @@ impl fmt::Display for FilterFailures {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::legacy;
+    use crate::testing::{Testbed, spec};
 
     #[test]
-    fn each_reason_has_a_word_for_metrics() {
+    fn the_metric_label_is_the_same_from_the_code_and_from_the_message() {
         for (refusal, word) in [
             (FilterFailure::Unseen, "node"),
             (FilterFailure::Paused, "node"),
@@ -330,10 +338,35 @@ mod tests {
         ] {
             for count in [1, 2] {
                 let text = refused(&refusal, count);
-                assert_eq!(lack(&text), word, "{text}");
+                assert_eq!(
+                    (refusal.reason().word(), legacy::pending_reason(&text).word()),
+                    (word, word),
+                    "{text}"
+                );
             }
         }
         let several = "no suitable node (1 node is drained; insufficient memory on 2 nodes; n2 lacks 12 MiB)";
-        assert_eq!(lack(several), "memory");
+        assert_eq!(legacy::pending_reason(several), PendingReason::Memory);
+    }
+
+    #[test]
+    fn a_pending_task_has_a_reason_code_once_the_feature_level_allows_it() {
+        let mut testbed = Testbed::new();
+        testbed.node("n1", 64);
+        let mut web = spec("web", 1);
+        std::sync::Arc::make_mut(&mut web.task).resources.reservations.memory_bytes = 1 << 30;
+        let service = testbed.service(web);
+        testbed.tick();
+        let task = testbed.tasks(service).remove(0);
+        assert_eq!(
+            (task.status.pending_reason, legacy::pending_reason(&task.note)),
+            (None, PendingReason::Memory)
+        );
+        testbed.upgrade();
+        testbed.tick();
+        assert_eq!(testbed.tasks(service)[0].status.pending_reason, Some(PendingReason::Memory));
+        testbed.node("n2", 2048);
+        testbed.tick();
+        assert_eq!(testbed.tasks(service)[0].status.pending_reason, None);
     }
 }

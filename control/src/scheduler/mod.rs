@@ -15,7 +15,6 @@ mod node_set;
 mod outlook;
 pub(crate) mod placement_group;
 
-use crate::ids::ServiceId;
 use crate::model::{AffinityRule, NodeStatus, Observed, Task, TaskSpec};
 use crate::plan::PlanBuilder;
 use crate::plan::Reach;
@@ -25,7 +24,6 @@ pub(crate) use better::movable;
 pub(crate) use bound_nodes::{Claim, claims, may_hold};
 pub(crate) use choice::choice;
 pub use choice::{Choice, Criterion};
-pub use filter::lack;
 pub(crate) use filter::{Bytes, Cpus};
 use node_capacity::NodeCapacity;
 pub(crate) use node_set::NodeSet;
@@ -68,15 +66,14 @@ pub(crate) fn schedule(builder: &mut PlanBuilder) {
         }
     }
     // The reasons for waiting are determined last, as they depend on all placements.
-    let mut notes: BTreeMap<(ServiceId, u64, Option<bound_nodes::BoundNodes>), Option<String>> =
-        BTreeMap::new();
+    let mut notes = BTreeMap::new();
     for task in waiting {
         let key = (task.service, task.spec_version, bound_nodes::of(builder.state(), &task));
-        let note = notes
-            .entry(key)
-            .or_insert_with(|| node_set.refusals(builder.state(), &task).map(|no| no.to_string()));
-        if let Some(note) = note.as_ref().filter(|note| **note != task.note) {
-            builder.propose(Change::Note { task: task.id, note: note.clone() });
+        let note = notes.entry(key).or_insert_with(|| {
+            node_set.refusals(builder.state(), &task).map(|no| (no.to_string(), no.reason()))
+        });
+        if let Some((note, reason)) = note {
+            builder.note(&task, note, Some(*reason));
         }
     }
 }

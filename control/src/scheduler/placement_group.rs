@@ -27,7 +27,7 @@ pub(crate) fn obstacle(state: &State, units: &[&VolumeSlot], node: &Arc<Node>) -
         let (spec, ports) = (&unit.service.spec.task, host_ports(Some(&unit.service)));
         let refusal = filter::closed(&capacity, spec, false);
         let refusal = refusal.or_else(|| filter::full(&capacity, spec, capacity.of(unit.service.id), &ports));
-        let refusal = refusal.map(|refusal| filter::refused(&refusal, 1).replace("1 node", host));
+        let refusal = refusal.map(|refusal| filter::describe(&refusal, host, "is"));
         if refusal.is_none() {
             let claims = capacity.claims(spec);
             capacity.occupy(spec, &ports, &claims);

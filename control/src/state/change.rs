@@ -12,7 +12,7 @@ use crate::model::{
     Slot, Task,
 };
 use crate::model::{NodeCondition, Rebalance, Subnet, UpdateState, UpdateStatus, Volume, VolumeReport};
-use crate::model::{PendingSpec, ReleaseOutcome};
+use crate::model::{PendingReason, PendingSpec, ReleaseOutcome, TaskReason};
 use crate::time::Timestamp;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -191,7 +191,7 @@ declare! {
         /// resources that it claims there.
         Assign { task: TaskId, node: NodeId, claims: Claims },
         /// Records why a task is waiting; the note is empty if nothing blocks the task.
-        Note { task: TaskId, note: String },
+        Note { task: TaskId, note: String, reason: Option<PendingReason> [level 7] },
         /// Changes the desired state of a task. Moving backwards is stale.
         SetDesired { task: TaskId, desired: Desired },
         /// Updates a running task in place to its service's current spec, which differs only in resource amounts.
@@ -302,13 +302,19 @@ declare! {
         pub ready: Option<bool>,
         pub exposed_port: u16 [level 7],
         pub closed_ports: Vec<u16> [level 7],
+        /// The cause behind the error or, if there is none, behind the message.
+        pub reason: Option<TaskReason> [level 7],
     }
 }
 
 impl Report {
     /// Strips the fields that managers at a lower feature level cannot store.
     pub fn at_level(self, level: u32) -> Self {
-        if level >= 7 { self } else { Self { exposed_port: 0, closed_ports: Vec::new(), ..self } }
+        if level >= 7 {
+            self
+        } else {
+            Self { exposed_port: 0, closed_ports: Vec::new(), reason: None, ..self }
+        }
     }
 
     /// Whether the report contains anything new about the task, and comes from the task's own node.
@@ -316,6 +322,7 @@ impl Report {
         let status = &task.status;
         let differs = self.message != status.message
             || self.error != status.error
+            || self.reason != status.reason
             || self.exit_code != status.exit_code
             || self.pid != status.pid
             || self.health != status.health

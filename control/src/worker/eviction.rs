@@ -53,7 +53,7 @@ impl Shutdown {
                 false => (PendingRequest::Stop, Duration::ZERO),
             };
             (task.pending, task.evicted, task.grace) = (pending, true, self.plan.grace(*id));
-            (task.ready, task.message) = (Some(false), "its node is shutting down".into());
+            (task.ready, task.message) = (Some(false), super::Message::plain("its node is shutting down"));
             effects.push(Action::Evict { task: *id, grace: task.grace, delay });
             effects.push(Action::Report(task.report(*id, node)));
         }

@@ -76,12 +76,45 @@ pub(super) fn code(code: i32) -> Observation {
     Observation::Ended { exit_code: Some(code), error: String::new() }
 }
 
+#[test]
+fn reports_have_a_reason_code_and_the_text_that_older_managers_match() {
+    let text = || "no".to_owned();
+    for (observations, reason, expected) in [
+        (
+            vec![Observation::OutOfMemory(137)],
+            Some(TaskReason::OutOfMemory),
+            "killed by the kernel: out of memory",
+        ),
+        (vec![Observation::Unready(text())], Some(TaskReason::NotReady), "not ready: no"),
+        (vec![Observation::Unready(text()), Observation::Ready], None, ""),
+        (
+            vec![Observation::Unhealthy(text()), code(143)],
+            Some(TaskReason::Unhealthy),
+            "unhealthy container: no",
+        ),
+        (
+            vec![Observation::UpdateRejected(text()), Observation::Unready(text())],
+            Some(TaskReason::UpdateRejected),
+            "has not been given the limits asked for: no",
+        ),
+        (vec![Observation::UpdateRejected(text()), code(1)], None, ""),
+    ] {
+        let mut worker = running();
+        for observation in observations {
+            worker.observe(T1, observation);
+        }
+        let report = worker.reports().remove(0);
+        let text = if report.error.is_empty() { report.message } else { report.error };
+        assert_eq!((report.reason, text.as_str()), (reason, expected));
+    }
+}
+
 #[rustfmt::skip]
 #[test]
 fn a_task_passes_through_its_states_in_order() {
     let mut worker = fresh();
     check(worker.assign(&assigned([task(1, Desired::Running)])), expect!["report 1 preparing, prepare 1"]);
-    check(worker.observe(T1, Observation::Preparing("pulling demo".into())), expect!["report 1 preparing"]);
+    check(worker.observe(T1, Observation::Preparing("the files of ./site".into())), expect!["report 1 preparing"]);
     check(worker.observe(T1, Observation::Prepared), expect!["report 1 ready, start 1, report 1 starting"]);
     check(worker.observe(T1, Observation::Running { pid: 7 }), expect!["report 1 running"]);
     check(worker.observe(T1, code(0)), expect!["report 1 completed"]);

@@ -486,7 +486,9 @@ impl World {
         let mut changes: Vec<Change> =
             output.flat_map(|(id, machine)| machine.volume_reports(&self.state, *id)).collect();
         for machine in self.machines.values_mut().filter(|machine| machine.heartbeats) {
-            changes.extend(machine.reports.drain(..).map(Change::Report));
+            changes.extend(
+                machine.reports.drain(..).map(|report| Change::Report(report.at_level(self.state.level()))),
+            );
         }
         let known = |change: &Change| match change {
             Change::Report(report) => self.state.task(report.task).is_some_and(|task| report.is_change(task)),

@@ -124,6 +124,7 @@ mod tests {
             oom_killed: true,
             pid_limit_hit: None,
             error: None,
+            reason_code: None,
             started_unix_ns: Some(5),
             finished_unix_ns: 9,
             log_dropped_bytes: 0,

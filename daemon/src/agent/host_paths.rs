@@ -4,12 +4,11 @@
 use anyhow::{Context as _, Result};
 use rswarm_containers::host_path;
 use rswarm_containers::volume::Volumes;
-use rswarm_control::worker::WAITING_FOR;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Receives a message about what a task is waiting for; an empty one when the wait is over.
+/// Receives what a task is waiting for, and an empty string when the wait is over.
 pub type Progress<'a> = &'a (dyn Fn(String) + Sync);
 
 /// Waits until the file systems of these paths respond. A missing path is reported where it is used.
@@ -31,7 +30,7 @@ async fn watch<T>(path: &str, access: impl Future<Output = T>, progress: Progres
     let on_stall = || {
         has_stalled = true;
         tracing::warn!(path, "file system is not responding");
-        progress(format!("{WAITING_FOR}{path}, whose file system does not respond"));
+        progress(format!("{path}, whose file system does not respond"));
     };
     let result = host_path::watch(path, access, on_stall).await;
     if has_stalled {

@@ -60,7 +60,7 @@ use rswarm_netoverlay::peer::Underlay;
 use rswarm_netoverlay::{Overlay, Sockets};
 use rswarm_proto::v1 as pb;
 use rswarm_raft::ClusterEpoch;
-use rswarm_shim::protocol::{Exit, LEASE_OVER, SHUT_DOWN};
+use rswarm_shim::protocol::{Exit, ExitReason};
 use session::{Managers, Outbox, Session};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -546,11 +546,13 @@ fn started(container: &executor::Container, pid: i32) -> Observation {
 }
 
 fn ended(exit: &Exit, is_evicted: bool) -> Observation {
-    let reason = executor::ending(exit);
-    match exit.error.as_deref() {
-        Some(executor::LOST | LEASE_OVER) => Observation::Lost(reason),
-        error if is_evicted || error == Some(SHUT_DOWN) => Observation::Interrupted(Some(exit.code)),
-        _ => Observation::Ended { exit_code: Some(exit.code), error: reason },
+    match exit.reason() {
+        Some(ExitReason::ShimLost | ExitReason::LeaseExpired) => Observation::Lost(executor::ending(exit)),
+        reason if is_evicted || reason == Some(ExitReason::NodeShutdown) => {
+            Observation::Interrupted(Some(exit.code))
+        }
+        _ if exit.oom_killed && exit.error.is_none() => Observation::OutOfMemory(exit.code),
+        _ => Observation::Ended { exit_code: Some(exit.code), error: executor::ending(exit) },
     }
 }
 

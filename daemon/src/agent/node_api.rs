@@ -11,7 +11,7 @@ use rswarm_containers::image::Store;
 use rswarm_containers::rfc3339::{nanos, stamp};
 use rswarm_containers::wall_clock;
 use rswarm_control::ids::TaskId;
-use rswarm_netoverlay::peer::PeerStatus;
+use rswarm_netoverlay::peer::{Fault, PeerStatus};
 use rswarm_netoverlay::{Overlay, ProblemKind};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::enter_input::What as Input;
@@ -313,6 +313,7 @@ fn peer(status: PeerStatus, counts: ProbeCounts) -> pb::OverlayPeer {
         packets_lost: status.packets_lost.saturating_sub(counts.lost),
         asked: counts.asked,
         answered: counts.answered,
+        certificate_rejected: Some(matches!(status.error, Some(Fault::Certificate(_)))),
         error: status.error.map(|fault| fault.to_string()).unwrap_or_default(),
     }
 }

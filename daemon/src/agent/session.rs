@@ -461,8 +461,7 @@ impl Session {
                 return Ok(());
             }
             Down::Managers(list) => {
-                let (theirs, ours) =
-                    (ClusterEpoch(list.epoch), self.member_status.borrow().epoch);
+                let (theirs, ours) = (ClusterEpoch(list.epoch), self.member_status.borrow().epoch);
                 if theirs.precedes(ours) {
                     bail!("the manager belongs to cluster epoch {theirs}, but the current epoch is {ours}");
                 }
@@ -535,11 +534,8 @@ impl Superseded {
 /// Whether the connection failed because the manager's certificate is not signed by a trusted root CA.
 fn is_untrusted(error: &anyhow::Error) -> bool {
     use rustls::{CertificateError, Error::InvalidCertificate};
-    let tls = |cause: &(dyn std::error::Error + 'static)| {
-        let inner = cause.downcast_ref::<std::io::Error>()?.get_ref()?;
-        inner.downcast_ref::<rustls::Error>().cloned()
-    };
-    error.chain().filter_map(tls).any(|error| error == InvalidCertificate(CertificateError::UnknownIssuer))
+    crate::identity::tls::find_error(error.as_ref())
+        == Some(&InvalidCertificate(CertificateError::UnknownIssuer))
 }
 
 enum SessionOutcome {

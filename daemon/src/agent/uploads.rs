@@ -7,7 +7,6 @@ use anyhow::{Context as _, Result, ensure};
 use rswarm_control::assignment::AssignedTask;
 use rswarm_control::model::Upload;
 use rswarm_control::uploads;
-use rswarm_control::worker::WAITING_FOR;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -93,7 +92,7 @@ impl TaskRunner {
         let result = match tokio::time::timeout(WAIT_NOTICE, &mut fetched).await {
             Ok(result) => result,
             Err(_) => {
-                progress(format!("{WAITING_FOR}the files of {}", upload.path));
+                progress(format!("the files of {}", upload.path));
                 fetched.await.inspect(|()| progress(String::new()))
             }
         };

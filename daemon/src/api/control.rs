@@ -20,10 +20,12 @@ use crate::rpc::dial::Dialer;
 use crate::rpc::stale::{self, ReadView};
 use crate::rpc::{Reply, Stream, streamed};
 use rswarm_control::admission::{
-    RequestResult, DataPolicy, NetworkSpec, NodeUpdate, Rejection, Request as AdmissionRequest, find_network,
-    find_node, find_running_task, find_service,
+    DataPolicy, NetworkSpec, NodeUpdate, Rejection, Request as AdmissionRequest, RequestResult, find_network,
+    find_node, find_running_task, find_service, no_such_service_or_task,
 };
-use rswarm_control::model::{Availability, PlacementStrategy, NodeStatus, Role, Secret, Service, ServiceSpec};
+use rswarm_control::model::{
+    Availability, NodeStatus, PlacementStrategy, Role, Secret, Service, ServiceSpec,
+};
 use rswarm_control::rollout::Commit;
 use rswarm_control::state::{ParseRequestIdError, RequestId, State};
 use rswarm_control::{address_pools, drain, volumes};
@@ -495,7 +497,9 @@ impl pb::control_server::Control for Control {
         let requested =
             NetworkSpec::try_from(request).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let (response, _) = self.admit(request_id, AdmissionRequest::CreateNetwork(requested)).await?;
-        let RequestResult::Network(id) = response else { return Err(Status::internal("no network was created")) };
+        let RequestResult::Network(id) = response else {
+            return Err(Status::internal("no network was created"));
+        };
         Ok(Response::new(pb::CreateNetworkResponse { id: id.to_string() }))
     }
 
@@ -514,7 +518,9 @@ impl pb::control_server::Control for Control {
             let subnet = (subnet != "auto").then(|| pools::subnet("subnet", &subnet)).transpose()?;
             let (response, state) =
                 self.admit(request_id, AdmissionRequest::ReplaceDefaultNetwork { network, subnet }).await?;
-            let RequestResult::Network(id) = response else { return Err(Status::internal("no network was replaced")) };
+            let RequestResult::Network(id) = response else {
+                return Err(Status::internal("no network was replaced"));
+            };
             let name = state.network(id).map(|network| network.name.clone()).unwrap_or_default();
             return Ok(Response::new(pb::UpdateNetworkResponse { id: id.to_string(), name }));
         }
@@ -650,11 +656,9 @@ impl pb::control_server::Control for Control {
         let request = request.into_inner();
         let target = match find_service(&state, &request.of) {
             Ok(service) => LogTarget::Service(service.id),
-            Err(Rejection::NotFound(nothing)) => {
-                let task = find_running_task(&state, &request.of);
-                // The error about services may suggest a similar name.
-                let nothing = nothing.replacen("no such service", "no such service or task", 1);
-                let task = task.map_err(|_| Status::not_found(nothing))?;
+            Err(Rejection::NotFound(_)) => {
+                let task = find_running_task(&state, &request.of)
+                    .map_err(|_| rejected(no_such_service_or_task(&state, &request.of)))?;
                 logs::check(&task, worker)?;
                 LogTarget::Task(task.id)
             }

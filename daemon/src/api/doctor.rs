@@ -5,6 +5,7 @@ use super::fan_out;
 use crate::clock;
 use crate::rpc::dial::Dialer;
 use futures_util::future::join_all;
+use rswarm_control::legacy;
 use rswarm_control::model::{Node, NodeStatus};
 use rswarm_netoverlay::peer::SUSPECT_AFTER;
 use rswarm_proto::v1 as pb;
@@ -155,7 +156,7 @@ fn pair(peer: &pb::OverlayPeer, by_id: &BTreeMap<String, &NodeResult>, mtu: u32)
 /// The problem between two nodes, if any. `is_responsive` is whether the peer responds to the managers.
 fn pair_problem(peer: &pb::OverlayPeer, is_responsive: bool, mtu: u32) -> String {
     let addr = &peer.addr;
-    let rejected = peer.error.contains("certificate");
+    let rejected = peer.certificate_rejected.unwrap_or_else(|| legacy::is_certificate_error(&peer.error));
     if rejected && !(peer.connected && peer.answered > 0) {
         return format!(
             "the certificate was rejected: {}\nhelp: compare the clocks of both nodes; a node that was removed must join again",
@@ -244,6 +245,9 @@ mod tests {
             peer.error = "the cryptographic handshake failed: invalid peer certificate: Expired".into();
         };
         assert!(node_report(rejected, true).contains("compare the clocks"));
+        let with_code =
+            |peer: &mut pb::OverlayPeer| (peer.connected, peer.certificate_rejected) = (false, Some(true));
+        assert!(node_report(with_code, true).contains("compare the clocks"));
     }
 
     #[test]

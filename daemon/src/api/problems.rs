@@ -88,7 +88,7 @@ fn panic_problem(subject: Subject, panic: &supervisor::Panic) -> Problem {
         since: Some(Timestamp(*first_ms)),
         message: format!(
             "{} {times} in `{part}`, which was restarted: {message} ({place})",
-            supervisor::PANICKED
+            rswarm_control::legacy::PANICKED
         ),
         command: "journalctl -u rswarm".into(),
     }
@@ -96,7 +96,7 @@ fn panic_problem(subject: Subject, panic: &supervisor::Panic) -> Problem {
 
 /// A panic that another node reported when it last opened a session.
 fn remote_panic_problem(node: &Node) -> Option<Problem> {
-    let message = node.description.warnings.iter().find(|message| message.starts_with(supervisor::PANICKED))?;
+    let message = node.description.last_panic()?;
     Some(Problem {
         severity: Severity::Warning,
         kind: Kind::Panic,

@@ -177,7 +177,7 @@ impl ServerCertVerifier for ByDigest {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let foreign = || rustls::Error::General(FOREIGN_CA.to_owned());
+        let foreign = || rustls::Error::Other(rustls::OtherError(Arc::new(ForeignCa)));
         let meant = |cert: &&CertificateDer<'_>| super::token::digest(cert) == self.0;
         let root = intermediates.iter().find(meant).ok_or_else(foreign)?;
         let mut roots = RootCertStore::empty();
@@ -216,5 +216,15 @@ impl ServerCertVerifier for ByDigest {
 }
 
 /// The error when a join token belongs to another cluster.
-pub const FOREIGN_CA: &str = "the join token is not for the cluster at this address: the root certificate differs (if it was \
-    rotated, run `rswarm join-token` on a manager to get the new token)";
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the join token is not for the cluster at this address: the root certificate differs (if it was rotated, run \
+    `rswarm join-token` on a manager to get the new token)"
+)]
+pub struct ForeignCa;
+
+/// The TLS error among the causes of a connection error.
+pub fn find_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a rustls::Error> {
+    std::iter::successors(Some(error), |cause| cause.source())
+        .find_map(|cause| cause.downcast_ref::<std::io::Error>()?.get_ref()?.downcast_ref())
+}

@@ -52,6 +52,7 @@ mod tests {
             ready: None,
             closed_ports: Vec::new(),
             exposed_port: 80,
+            reason: None,
         };
         let mut deferred = DeferredReports::default();
         assert_eq!(deferred.reduce(report.clone(), 6).exposed_port, 0);

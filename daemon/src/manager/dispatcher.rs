@@ -12,7 +12,7 @@ use crate::clock;
 use crate::rpc::{self, Reply, access, streamed};
 use bytes::Bytes;
 use prost::Message;
-use rswarm_control::admission::{self, RequestResult, Rejection};
+use rswarm_control::admission::{self, Rejection, RequestResult};
 use rswarm_control::ids::{NodeId, RaftId};
 use rswarm_control::model::Role;
 use rswarm_control::state::{Change, Report, State};
@@ -269,7 +269,10 @@ async fn open(
     let existing = match state.node(node) {
         Some(existing) => existing,
         None if state.removed_at(node).is_some() => {
-            return Ok(Err(refusal(pb::rejection::Reason::Removed, "this node was removed from the cluster")));
+            return Ok(Err(refusal(
+                pb::rejection::Reason::Removed,
+                "this node was removed from the cluster",
+            )));
         }
         // A leader that has been deposed without noticing may not know the node.
         None => return Err(Status::unavailable("this manager does not know the node yet")),
@@ -383,7 +386,8 @@ fn redirect_to_leader(
             // The node's heartbeats are ignored here; when they end, the node has disconnected.
             () = async { while let Ok(Some(_)) = incoming.message().await {} } => return,
         }
-        let _ = send_message(Down::Managers(managers(&manager, node))).await && send_message(rejected()).await;
+        let _ =
+            send_message(Down::Managers(managers(&manager, node))).await && send_message(rejected()).await;
     });
     Response::new(streamed(receiver))
 }
@@ -447,6 +451,7 @@ mod tests {
             ready: None,
             closed_ports: Default::default(),
             exposed_port: Default::default(),
+            reason: None,
         };
         let reports = Reports::new();
         reports.add([report(1, Health::Healthy), report(2, Health::Healthy)]);

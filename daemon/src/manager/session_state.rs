@@ -155,7 +155,7 @@ mod tests {
     use crate::agent::DirectoryReplica;
     use crate::manager::deltas::{DeltaPublisher, Due};
     use crate::manager::session_progress::SessionProgress;
-    use rswarm_control::admission::{self, RequestResult, Init, Request};
+    use rswarm_control::admission::{self, Init, Request, RequestResult};
     use rswarm_control::model::{
         Availability, ContainerSpec, Description, Health, JoinTokens, Observed, PortMode, PortSpec, Protocol,
         Resources, Secret, ServiceSpec, Settings,
@@ -253,6 +253,7 @@ mod tests {
                 ready: None,
                 closed_ports: Default::default(),
                 exposed_port: Default::default(),
+                reason: None,
             };
             let reports = tasks.map(|task| Change::Report(report(task.id))).collect();
             self.commit(reports);
@@ -323,8 +324,11 @@ mod tests {
                 let (latest, deltas) = tables.since(some.table_version);
                 assert_eq!(deltas.is_none(), round == 70, "{round}");
                 some.hold(&bed.state, bed.node);
-                let changes =
-                    some.update(&latest, deltas).await.expect("it can be said").expect("something has changed");
+                let changes = some
+                    .update(&latest, deltas)
+                    .await
+                    .expect("it can be said")
+                    .expect("something has changed");
                 some.table_version = latest.number;
                 assert_eq!(by_some.follow(&changes), Ok(()));
                 assert_eq!(by_some.table(bed.node), now);

@@ -176,14 +176,12 @@ pub async fn joining(addr: &str, digest: &str) -> Result<Channel> {
     let config = tls::joining(digest, ALPN)?;
     let name = ServerName::try_from("join.rswarm").context("invalid server name")?;
     endpoint().connect_with_connector(connector(addr.to_owned(), name, config, || Ok(()))).await.map_err(
-        |error| {
-            match root_cause(&error) {
-                // The node is reachable, but belongs to another cluster.
-                foreign if foreign.contains(tls::FOREIGN_CA) => {
-                    anyhow::anyhow!("{addr}: {}", tls::FOREIGN_CA)
-                }
-                cause => anyhow::anyhow!("cannot reach {addr}: {cause}"),
+        |error| match tls::find_error(&error) {
+            // The node is reachable, but belongs to another cluster.
+            Some(rustls::Error::Other(cause)) if cause.0.is::<tls::ForeignCa>() => {
+                anyhow::anyhow!("{addr}: {}", tls::ForeignCa)
             }
+            _ => anyhow::anyhow!("cannot reach {addr}: {}", root_cause(&error)),
         },
     )
 }

@@ -2,12 +2,30 @@
 
 use super::{Invalid, OnWire, field, nested, pair, required};
 use crate::v1 as pb;
-use rswarm_control::model::{Actor, Claims, Slot, Step, Task, TaskSpec, TaskStatus};
+use rswarm_control::model::{
+    Actor, Claims, PendingReason, Slot, Step, Task, TaskReason, TaskSpec, TaskStatus,
+};
 use rswarm_control::{NetworkId, NodeId, Report};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 pair!((NetworkId, Ipv4Addr) = pb::Attachment { network, address });
+
+/// Reason codes are sent by name. One that a later version has added counts as absent, so that its status is accepted.
+macro_rules! reason_codes {
+    ($($type:ty),+) => {$(
+        impl OnWire<String> for Option<$type> {
+            fn to_wire(&self) -> String {
+                self.map_or("", <$type>::word).to_owned()
+            }
+
+            fn from_wire(wire: String) -> Result<Self, Invalid> {
+                Ok(<$type>::of(&wire))
+            }
+        }
+    )+};
+}
+reason_codes!(PendingReason, TaskReason);
 
 impl From<&Task> for pb::Task {
     fn from(task: &Task) -> Self {
@@ -179,6 +197,7 @@ impl From<&Report> for pb::TaskReport {
             ready,
             exposed_port,
             closed_ports,
+            reason,
         } = report;
         let status = pb::TaskStatus {
             message: message.clone(),
@@ -188,6 +207,7 @@ impl From<&Report> for pb::TaskReport {
             health: health.to_wire(),
             exposed_port: exposed_port.to_wire(),
             closed_ports: closed_ports.to_wire(),
+            reason: reason.to_wire(),
             ..pb::TaskStatus::default()
         };
         Self { task_id: task.to_wire(), observed: observed.to_wire(), status: Some(status), ready: *ready }
@@ -200,7 +220,7 @@ impl From<&Report> for pb::TaskReport {
 /// # Errors
 /// If the message names no task, or has an invalid state.
 pub fn report(node: NodeId, wire: pb::TaskReport) -> Result<Report, Invalid> {
-    let TaskStatus { message, error, exit_code, pid, health, exposed_port, closed_ports, .. } =
+    let TaskStatus { message, error, exit_code, pid, health, exposed_port, closed_ports, reason, .. } =
         field("status", wire.status)?;
     let (task, observed) = (field("task_id", wire.task_id)?, field("observed", wire.observed)?);
     Ok(Report {
@@ -215,5 +235,26 @@ pub fn report(node: NodeId, wire: pb::TaskReport) -> Result<Report, Invalid> {
         ready: wire.ready,
         exposed_port,
         closed_ports,
+        reason,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_is_accepted_with_a_known_an_unknown_or_no_reason() {
+        for (name, reason) in
+            [("OOMKilled", Some(TaskReason::OutOfMemory)), ("FromALaterVersion", None), ("", None)]
+        {
+            let wire = pb::TaskReport {
+                task_id: rswarm_control::TaskId(1).to_string(),
+                observed: pb::Observed::Failed.into(),
+                status: Some(pb::TaskStatus { reason: name.into(), ..Default::default() }),
+                ready: None,
+            };
+            assert_eq!(report(NodeId(1), wire).expect("the report is valid").reason, reason);
+        }
+    }
 }

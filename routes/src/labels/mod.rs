@@ -139,7 +139,7 @@ pub fn read(labels: &Labels, context: &Context<'_>, shared: &Definitions) -> Rea
         let blocked = Middleware::Blocked(format!("the labels have more than {ROUTES_MAX} routes"));
         routes.iter_mut().for_each(|route| route.middlewares = vec![blocked.clone()]);
     }
-    routers::release_restrictions(&mut routes);
+    routers::release_restrictions(&mut routes, &routers);
     Reading { routes, warnings }
 }
 

@@ -20,6 +20,8 @@ pub(super) struct Router {
     alternatives: Vec<Rule>,
     /// Whether its rule is invalid, and so matches a superset of the intended requests.
     is_approximate: bool,
+    /// Whether it is blocked only because it is held, and not by an error.
+    is_only_held: bool,
 }
 
 /// The definitions that the routers of a service can refer to.
@@ -96,11 +98,12 @@ impl Router {
         } else if unknown.is_none() && template.entry_points == EntryPoints::None {
             alternatives.clear();
         }
+        let is_only_held = router.is_held && error.is_none() && unknown.is_none();
         if let Some(reason) = error.or(unknown).or(router.is_held.then(|| HELD.to_owned())) {
             template.middlewares.insert(0, Middleware::Blocked(format!("router {name}: {reason}")));
         }
         template.router = Some(router);
-        Self { template, alternatives, is_approximate }
+        Self { template, alternatives, is_approximate, is_only_held }
     }
 
     /// The hosts that the router is known to match.
@@ -126,12 +129,15 @@ impl Router {
 }
 
 /// Enables held routers that only restrict access to requests that the same port of the service already receives.
-pub(super) fn release_restrictions(routes: &mut [Route]) {
+pub(super) fn release_restrictions(routes: &mut [Route], routers: &[Router]) {
+    let only_held = routers.iter().filter(|router| router.is_only_held);
+    let names: Vec<&String> =
+        only_held.filter_map(|router| Some(&router.template.router.as_ref()?.name)).collect();
     let is_held = |route: &Route| route.router.as_ref().is_some_and(|router| router.is_held);
     let served: Vec<Route> =
         routes.iter().filter(|it| !is_held(it) && it.blocked().is_none()).cloned().collect();
     for route in
-        routes.iter_mut().filter(|route| route.blocked().is_some_and(|reason| reason.ends_with(HELD)))
+        routes.iter_mut().filter(|route| route.router.as_ref().is_some_and(|it| names.contains(&&it.name)))
     {
         let covers = |wider: &Route, tls: bool| {
             (&wider.rule.host, wider.target) == (&route.rule.host, route.target)

@@ -172,7 +172,7 @@ impl Transaction {
             Change::CreateTask(task) => self.create_task(task),
             Change::Allocate { task, addresses } => self.allocate(*task, addresses),
             Change::Assign { task, node, claims } => self.assign(*task, *node, claims),
-            Change::Note { task, note } => self.note(*task, note),
+            Change::Note { task, note, reason } => self.note(*task, note, *reason),
             Change::SetDesired { task, desired } => self.set_desired(*task, *desired),
             Change::UpdateInPlace { task, spec_version } => self.update_in_place(*task, *spec_version),
             Change::Report(report) => self.report(report),

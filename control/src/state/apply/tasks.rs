@@ -4,7 +4,7 @@ use super::{Transaction, reason};
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::model::matching;
 use crate::model::{Actor, Claims, Desired, GenericResource, Observed, Step, Task};
-use crate::model::{TaskSpec, TaskStatus, Transition};
+use crate::model::{PendingReason, TaskSpec, TaskStatus, Transition};
 use crate::state::{EventKind, NewTask, Object, Owner, Report, Stale, State, stale};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -75,6 +75,7 @@ impl Transaction {
             task.observed = Observed::Pending;
             task.status.at = at;
             task.note.clear();
+            task.status.pending_reason = None;
         })
     }
 
@@ -100,6 +101,7 @@ impl Transaction {
             task.observed = Observed::Assigned;
             task.status.at = at;
             task.note.clear();
+            task.status.pending_reason = None;
         })?;
         self.state.tasks_by_node.entry(node).or_default().insert(id);
         Ok(())
@@ -157,9 +159,14 @@ impl Transaction {
         Ok(())
     }
 
-    pub(super) fn note(&mut self, id: TaskId, note: &str) -> Result<(), Stale> {
+    pub(super) fn note(
+        &mut self,
+        id: TaskId,
+        note: &str,
+        reason: Option<PendingReason>,
+    ) -> Result<(), Stale> {
         self.require_task(id)?;
-        self.change_task(id, |task| task.note = note.into())
+        self.change_task(id, |task| (task.note, task.status.pending_reason) = (note.into(), reason))
     }
 
     pub(super) fn set_desired(&mut self, id: TaskId, desired: Desired) -> Result<(), Stale> {
@@ -193,6 +200,7 @@ impl Transaction {
             }
             task.status.message.clone_from(&report.message);
             task.status.error.clone_from(&report.error);
+            task.status.reason = report.reason;
             task.status.exit_code = report.exit_code;
             task.status.pid = report.pid;
             task.status.exposed_port = report.exposed_port;
@@ -212,8 +220,11 @@ impl Transaction {
             task.observed = observed;
             task.status.at = at;
             task.status.message = message.into();
+            // The reason of an error outlasts the message.
+            task.status.reason = task.status.reason.filter(|_| !task.status.error.is_empty());
             task.status.pid = None;
             task.note.clear();
+            task.status.pending_reason = None;
         })?;
         self.release_if_stopped(id);
         Ok(())

@@ -21,7 +21,6 @@ use rswarm_control::assignment::Assignment;
 use rswarm_control::model::{CopyLocation, MoveStage, VolumeCopy};
 use rswarm_control::volume_copies::{self, Access, AssignedVolume, VolumeRole};
 use rswarm_control::volumes::{COPIES_MAX, VOLUMES_MAX};
-use rswarm_control::worker::WAITING_FOR;
 use rswarm_proto::v1 as pb;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -101,7 +100,7 @@ impl NodeVolumes {
                 _ = changes.changed() => {}
                 () = tokio::time::sleep(WAIT_NOTICE), if !has_waited => {
                     has_waited = true;
-                    progress(format!("{WAITING_FOR}volume {name}, whose copy on this node is being exchanged"));
+                    progress(format!("volume {name}, whose copy on this node is being exchanged"));
                 }
             }
         }

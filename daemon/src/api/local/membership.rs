@@ -412,7 +412,7 @@ impl Local {
         ensure!(
             token::digest(&ca::der(&issued.ca_pem)?) == token.digest,
             "{}",
-            crate::identity::tls::FOREIGN_CA
+            crate::identity::tls::ForeignCa
         );
         let role = issued.role();
         let also_trusted = issued.roots.take().map(|roots| roots.also).unwrap_or_default();

@@ -1,0 +1,73 @@
+//! Reason codes of task statuses. As in Kubernetes, code acts on the reason, and the message is for people.
+
+declare! {
+    /// The cause behind a task's error or, if it has none, behind its message. The task's node reports it.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum TaskReason [level 7] {
+        /// The task's preparation or start is waiting for a file system, a volume or an upload.
+        Blocked = "Blocked",
+        /// The health check has failed, and has not succeeded yet.
+        StartupProbeFailed = "StartupProbeFailed",
+        /// The health check has reached its failure threshold.
+        Unhealthy = "Unhealthy",
+        /// The readiness probe has reached its failure threshold.
+        NotReady = "NotReady",
+        /// The running task could not be given its new limits or files.
+        UpdateRejected = "UpdateRejected",
+        /// The container hit its memory limit, or its machine ran out of memory.
+        OutOfMemory = "OOMKilled",
+    }
+}
+
+impl TaskReason {
+    /// The reasons whose messages end with the output of a probe, which may contain secrets.
+    pub const PROBE_FAILURES: [Self; 3] = [Self::StartupProbeFailed, Self::Unhealthy, Self::NotReady];
+
+    /// The beginning of this reason's messages. It cannot change while [feature level 6](crate::legacy) is supported.
+    pub fn prefix(self) -> &'static str {
+        match self {
+            Self::Blocked => "waiting for ",
+            Self::StartupProbeFailed => "not healthy yet: ",
+            Self::Unhealthy => "unhealthy container",
+            Self::NotReady => "not ready: ",
+            Self::UpdateRejected => "has not been given ",
+            Self::OutOfMemory => "killed by the kernel: out of memory",
+        }
+    }
+}
+
+declare! {
+    /// What a task lacks to be placed. The names are the values of a metric label. If nodes are excluded for different
+    /// reasons, the first in this list applies, because such a node came closest to fitting.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum PendingReason [level 7] {
+        /// A node that has the task's volumes.
+        Volume = "volume",
+        /// A free host port.
+        Port = "port",
+        /// Unreserved memory.
+        Memory = "memory",
+        /// Unreserved CPUs.
+        Cpus = "cpus",
+        /// Unreserved generic resources.
+        Resources = "resources",
+        /// A node below the service's maximum of replicas per node.
+        MaxPerNode = "max-per-node",
+        /// A node without disk pressure.
+        Disk = "disk",
+        /// A node with the task's devices.
+        Device = "device",
+        /// A node whose taints the task tolerates.
+        Taint = "taint",
+        /// A node of a platform that the image supports.
+        Platform = "platform",
+        /// A node that satisfies the constraints.
+        Constraint = "constraint",
+        /// A node whose version supports the task's options.
+        Version = "version",
+        /// A node that is ready and active.
+        Node = "node",
+        /// Anything else, such as an IP address or a node that satisfies an affinity rule.
+        Other = "other",
+    }
+}
