@@ -6,6 +6,7 @@ use anyhow::Result;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use regex::Regex;
+use rswarm_control::model::TaskReason;
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -110,14 +111,18 @@ struct Masks(Vec<(Regex, &'static str)>);
 
 impl Masks {
     fn new() -> Result<Self> {
+        // The archive holds rendered output and logs of any version, so probe output can only be found by its prefix.
+        let probes =
+            TaskReason::PROBE_FAILURES.map(|reason| regex::escape(reason.prefix().trim_end_matches(": ")));
+        let probes = probes.join("|");
+        // It extends to the end of the string in JSON, and to the end of the line elsewhere.
+        let probe_in_json = format!(r#"(": ?"(?:[^"\\\n]|\\.)*?(?:{probes})): (?:[^"\\]|\\.)*"#);
+        let probe_in_text = format!("({probes}): .*");
         let patterns = [
-            // Health and readiness check output: up to the end of the string in JSON, and of the line elsewhere.
-            (
-                r#"(": ?"(?:[^"\\\n]|\\.)*?(?:unhealthy container|not healthy yet|not ready)): (?:[^"\\]|\\.)*"#,
-                "$1 (***)",
-            ),
-            (r"(unhealthy container|not healthy yet|not ready): .*", "$1 (***)"),
-            (r#"\b(said=|said":).*"#, "$1***"),
+            (probe_in_json.as_str(), "$1 (***)"),
+            (probe_in_text.as_str(), "$1 (***)"),
+            // The daemon logs probe output in the field `output`, which older versions call `said`.
+            (r#"\b((?:output|said)(?:=|":)).*"#, "$1***"),
             (r"RSWTKN-1-[0-9A-Za-z]+-[0-9A-Za-z]+", "RSWTKN-***"),
             (r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?-----END [A-Z ]*PRIVATE KEY-----", "***"),
             (r"://[^/@\s]+@", "://***@"),
@@ -149,7 +154,9 @@ mod tests {
             "exec failed: DB_PASSWORD=hunter2",
             r#"db.1 failed: unhealthy container: psql: "db": "x" rejects hunter2"#,
             r#"WARN unhealthy task=a said="redis hunter2""#,
+            r#"INFO readiness task=a ready=Some(false) output="redis hunter2""#,
             "not healthy yet: hunter2",
+            "web.1 is running but not ready: hunter2",
             r#"{"api-token": "hunter2"}"#,
             "-----BEGIN EC PRIVATE KEY-----\nhunter2\n-----END EC PRIVATE KEY-----",
         ] {
