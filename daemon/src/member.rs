@@ -187,7 +187,8 @@ impl Member {
         let (images, registries) =
             (member.host_services.images.clone(), member.host_services.registries.clone());
         let this = Arc::downgrade(&member);
-        let replicator = ImageReplicator::new(images, registries, Arc::new(move || this.upgrade()?.manager()));
+        let replicator =
+            ImageReplicator::new(images, registries, Arc::new(move || this.upgrade()?.manager()));
         member.tracker.spawn(replicator.run(member.stop.clone()));
         member.keep("conditions", conditions::monitor);
         member.keep("image garbage collector", image_gc::run);

@@ -133,8 +133,8 @@ mod tests {
         let containers = [json!({ "ImageID": "a", "State": "running" })];
         let used = of_images(&images, &containers);
         assert_eq!((used.total_bytes, used.reclaimable_bytes, used.active), (10, 3, 1));
-        assert_eq!(used.summary(false)["TotalCount"], 2);
         assert!(used.items.iter().all(|image| image["SharedSize"] == 5), "{:?}", used.items);
+        assert_eq!(used.summary(false)["TotalCount"], 2);
         assert_eq!(of_containers(containers.into()).active, 1);
     }
 }

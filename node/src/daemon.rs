@@ -11,10 +11,10 @@ use rswarm_metrics::OtlpEndpoint;
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::sync::Arc;
 use tokio::runtime::Builder;
 use tokio::sync::mpsc;
-use std::process::ExitCode;
 
 /// How long a stopping daemon waits for its blocking work.
 const BLOCKING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
@@ -136,4 +136,3 @@ pub fn validate_config(path: &Path) -> Result<()> {
     tls_port(&config)?;
     otlp(&config).map(drop)
 }
-

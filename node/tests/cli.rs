@@ -137,11 +137,11 @@ fn commands_and_flags_may_be_written_as_in_docker() {
             &["service", "create", "--detach", "--name", "web", "rswarm/demo"],
         ),
     ] {
-        let response = told(dockers);
+        let response = output(dockers);
         assert!(response.ends_with("--- exit 0\n"), "{dockers:?}: {response}");
-        assert_eq!(response, told(ours), "{dockers:?}");
+        assert_eq!(response, output(ours), "{dockers:?}");
     }
-    let waited = told(&["service", "create", "--detach=false", "--name", "web", "rswarm/demo"]);
+    let waited = output(&["service", "create", "--detach=false", "--name", "web", "rswarm/demo"]);
     assert!(waited.contains("web: converged"), "{waited}");
 }
 
@@ -267,15 +267,15 @@ fn a_daemon_of_an_earlier_version_gets_no_options_that_it_would_leave_out() {
         "service rm -q --stop-grace-period 1s web",
     ];
     for command in commands {
-        assert_eq!(told(command), (Some(0), String::new()), "{command}");
+        assert_eq!(report(command), (Some(0), String::new()), "{command}");
     }
     fake.be_earlier();
     for command in commands {
-        let (code, message) = told(command);
+        let (code, message) = report(command);
         assert_eq!(code, Some(1), "{command}");
         assert!(message.contains("upgrade all managers, and restart their daemons"), "{message}");
     }
-    assert_eq!(told("service create --detach --name web rswarm/demo").0, Some(0));
+    assert_eq!(report("service create --detach --name web rswarm/demo").0, Some(0));
 }
 
 #[test]

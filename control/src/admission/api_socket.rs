@@ -22,7 +22,11 @@ pub(super) fn complete(
     // During an upgrade, only a service that already has unrestricted access may keep it. Restricting the socket needs
     // the new feature level, so the request of any other service is rejected until then.
     let is_restricted = is_upgraded || !before.is_some_and(has_unrestricted_socket);
-    let sockets = spec.task.containers.iter().map(|container| socket(spec, container, default, is_upgraded, is_restricted));
+    let sockets = spec
+        .task
+        .containers
+        .iter()
+        .map(|container| socket(spec, container, default, is_upgraded, is_restricted));
     let sockets: Vec<(ApiSocket, bool)> = sockets.collect::<Result<_, _>>()?;
     let current = spec.task.containers.iter().map(|it| (it.options.api, it.options.replaces_any_socket));
     if current.ne(sockets.iter().copied()) {

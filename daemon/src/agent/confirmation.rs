@@ -109,7 +109,8 @@ mod tests {
         apply_pending(&mut tables, 3, "t").await;
         assert_eq!(outbox.take(), [], "the authority would look too early");
         assert!(tables.confirmable().now_or_never().is_none());
-        listener.follows(Arc::new(Routes { challenge_responses: challenge_responses("t"), ..Routes::default() }));
+        listener
+            .follows(Arc::new(Routes { challenge_responses: challenge_responses("t"), ..Routes::default() }));
         tables.confirmable().now_or_never().expect("the gateway has the answers");
         tables.confirm();
         assert_eq!(outbox.take(), [Up::Taken(3)]);

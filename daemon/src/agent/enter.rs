@@ -74,7 +74,11 @@ struct Streams {
     terminal: Option<Arc<Terminal>>,
 }
 
-async fn begin(executor: &Executor, id: &str, options: pb::ExecStream) -> Result<(Execution, Streams), Error> {
+async fn begin(
+    executor: &Executor,
+    id: &str,
+    options: pb::ExecStream,
+) -> Result<(Execution, Streams), Error> {
     let failed = |error| Error::Io { what: "cannot create the standard streams for exec".into(), error };
     let side = |size: u32| u16::try_from(size).unwrap_or(u16::MAX);
     let tty = options.tty.map(|size| WindowSize { rows: side(size.rows), columns: side(size.columns) });

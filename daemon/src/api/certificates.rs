@@ -17,7 +17,8 @@ impl Control {
     ) -> Result<pb::RenewCertificatesResponse, Status> {
         let (request_id, state) = (request_id(&request)?, self.fresh().await?);
         let host = Some(request.get_ref().host.as_str()).filter(|host| !host.is_empty());
-        let wanted = certificates::to_renew(&state, &covered(&state), host, clock::now()).map_err(rejected)?;
+        let wanted =
+            certificates::to_renew(&state, &covered(&state), host, clock::now()).map_err(rejected)?;
         let mut response = pb::RenewCertificatesResponse::default();
         for host in wanted {
             match certificates::request_renewal(&state, &host, clock::after(state.clock())) {

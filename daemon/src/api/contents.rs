@@ -2,7 +2,7 @@
 
 use super::control::{Control, is_repeated, rejected, request_id};
 use rswarm_control::ContentId;
-use rswarm_control::admission::{RequestResult, ContentSpec, Request as AdmissionRequest, find_content};
+use rswarm_control::admission::{ContentSpec, Request as AdmissionRequest, RequestResult, find_content};
 use rswarm_control::model::{Content, ContentKind, Opaque};
 use rswarm_control::state::State;
 use rswarm_proto::v1 as pb;
@@ -17,7 +17,9 @@ impl Control {
         let request_id = request_id(&request)?;
         let bytes = Opaque(request.into_inner().bytes.as_ref().into());
         let (response, _) = self.admit(request_id, AdmissionRequest::AddPayload(bytes)).await?;
-        let RequestResult::Payload(id) = response else { return Err(Status::internal("no payload was added")) };
+        let RequestResult::Payload(id) = response else {
+            return Err(Status::internal("no payload was added"));
+        };
         Ok(pb::AddPayloadResponse { payload: id.to_string() })
     }
 
@@ -29,7 +31,9 @@ impl Control {
         let spec = ContentSpec::try_from(request.into_inner())
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let (response, _) = self.admit(request_id, AdmissionRequest::CreateContent(spec)).await?;
-        let RequestResult::Content(id) = response else { return Err(Status::internal("no object was created")) };
+        let RequestResult::Content(id) = response else {
+            return Err(Status::internal("no object was created"));
+        };
         Ok(pb::CreateContentResponse { id: id.to_string() })
     }
 

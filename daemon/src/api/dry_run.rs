@@ -6,7 +6,7 @@ use super::{contents, set, set_images};
 use prost::Message;
 use rswarm_control::PayloadId;
 use rswarm_control::admission::{
-    RequestResult, DeclaredSet, Request as AdmissionRequest, find_content, find_release, find_service,
+    DeclaredSet, Request as AdmissionRequest, RequestResult, find_content, find_release, find_service,
 };
 use rswarm_control::dry_run::{self, Outcome, simulate};
 use rswarm_control::state::{State, UNREFERENCED_PAYLOAD_TTL};
@@ -168,7 +168,8 @@ impl Control {
             }
             Some(What::UpdateContent(update)) => {
                 let kind = contents::kind(update.kind())?;
-                update.content = find_content(&state, kind, &update.content).map_err(rejected)?.id.to_string();
+                update.content =
+                    find_content(&state, kind, &update.content).map_err(rejected)?.id.to_string();
                 update.version = 0;
                 Ok(Vec::new())
             }

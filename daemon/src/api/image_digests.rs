@@ -10,7 +10,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, FutureExt as _, join_all};
 use futures_util::stream::FuturesUnordered;
 use rswarm_containers::image::{NotFound, Reference, ResolvedImage, StoredImage, is_builtin};
-use rswarm_control::images::{RegistryResponse, Choice, LocalImage, Pinned, Unknown, choose};
+use rswarm_control::images::{Choice, LocalImage, Pinned, RegistryResponse, Unknown, choose};
 use rswarm_control::model::{ContainerSpec, Node, NodeStatus, Platform, Role, ServiceSpec};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::agent_client::AgentClient;
@@ -151,7 +151,12 @@ impl Control {
 
     /// Queries the registry from the originating manager. If that does not find the image, queries it from the other
     /// managers, which may have credentials or a route that the first one lacks.
-    async fn answer(&self, origin_node: &str, managers: &[Arc<Node>], reference: &Reference) -> RegistryResponse {
+    async fn answer(
+        &self,
+        origin_node: &str,
+        managers: &[Arc<Node>],
+        reference: &Reference,
+    ) -> RegistryResponse {
         let is_first = |manager: &&Arc<Node>| manager.id.to_string() == origin_node;
         let mut pending: FuturesUnordered<BoxFuture<'_, RegistryResponse>> = FuturesUnordered::new();
         let mut message = RegistryResponse::None("no manager could query the registry".into());
@@ -172,7 +177,9 @@ impl Control {
         while let Some(response) = pending.next().await {
             match response {
                 RegistryResponse::Has { .. } => return response,
-                RegistryResponse::Lacks(_) if !matches!(message, RegistryResponse::Lacks(_)) => message = response,
+                RegistryResponse::Lacks(_) if !matches!(message, RegistryResponse::Lacks(_)) => {
+                    message = response
+                }
                 _ => {}
             }
         }

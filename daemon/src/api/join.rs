@@ -100,7 +100,9 @@ async fn admit(
             .map_err(|error| Status::invalid_argument(format!("description.{error}")))?,
     });
     let (response, _) = manager.cluster().admit_once(request_id, &join).await?;
-    let RequestResult::Node(id) = response else { return Err(Status::internal("the join did not create a node")) };
+    let RequestResult::Node(id) = response else {
+        return Err(Status::internal("the join did not create a node"));
+    };
     let state = manager.cluster().state();
     state.node(id).cloned().ok_or_else(|| Status::internal("the node was removed right after it joined"))
 }

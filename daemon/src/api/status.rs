@@ -109,7 +109,8 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
     let leaderless = Some(Timestamp(response.leaderless_since_ms)).filter(|since| since.0 != 0);
     problems::add_to_status(&problems::found(&member, &response.problems, leaderless), &mut response);
     // Clients of the first release show only these plain messages.
-    let of_hosts = response.problem_details.iter().filter(|problem| Kind::of(&problem.kind) >= Some(Kind::Disk));
+    let of_hosts =
+        response.problem_details.iter().filter(|problem| Kind::of(&problem.kind) >= Some(Kind::Disk));
     let of_hosts = of_hosts.map(|problem| match problem.name.as_str() {
         "" => problem.message.clone(),
         name => format!("node {name}: {}", problem.message),
@@ -310,7 +311,9 @@ fn node_problems(state: &State, response: &mut pb::StatusResponse) {
         }
     }
     let rescheduling_pause = liveness::rescheduling_pause_from_state(state, clock::after(state.clock()));
-    if let Some(rescheduling_pause) = rescheduling_pause.filter(|rescheduling_pause| rescheduling_pause.until.is_none()) {
+    if let Some(rescheduling_pause) =
+        rescheduling_pause.filter(|rescheduling_pause| rescheduling_pause.until.is_none())
+    {
         response.problems.push(format!(
             "{} of {} nodes became unresponsive at once, which suggests a network problem rather than machine \
             failures: rescheduling is paused for {} s",
@@ -327,9 +330,10 @@ fn node_problems(state: &State, response: &mut pb::StatusResponse) {
     for node in state.nodes().filter(|node| node.availability == Availability::Drain) {
         let left = drain::remaining(state, node.id);
         for task in left.iter().take(5) {
-            response
-                .problems
-                .push(format!("drained node {} still has task {}: {}", node.hostname, task.name, task.message));
+            response.problems.push(format!(
+                "drained node {} still has task {}: {}",
+                node.hostname, task.name, task.message
+            ));
         }
         if left.len() > 5 {
             response.problems.push(format!(

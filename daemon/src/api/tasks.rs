@@ -66,7 +66,8 @@ impl pb::tasks_server::Tasks for Control {
             return Err(Status::invalid_argument("the first message must open the stream"));
         };
         // Files can also be copied out of a task that has exited.
-        let allows_exited = matches!(&open.stream_kind, Some(StreamKind::Copy(stream_kind)) if !stream_kind.into);
+        let allows_exited =
+            matches!(&open.stream_kind, Some(StreamKind::Copy(stream_kind)) if !stream_kind.into);
         let mut found = self.task_on_node(&open.task, allows_exited).await?;
         let open = pb::EnterOpen { task: found.task.id.to_string(), ..open };
         let first = pb::EnterInput { what: Some(Input::Open(open)) };

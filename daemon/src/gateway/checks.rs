@@ -10,7 +10,8 @@ use std::sync::LazyLock;
 
 /// Splits challenge responses into HTTP-01 responses and TLS-ALPN-01 certificates.
 pub fn split(challenge_responses: &[ChallengeResponse]) -> (Vec<HttpChallenge>, Vec<Certificate>) {
-    let (by_tls, by_http): (Vec<_>, Vec<_>) = challenge_responses.iter().partition(|response| response.by_tls);
+    let (by_tls, by_http): (Vec<_>, Vec<_>) =
+        challenge_responses.iter().partition(|response| response.by_tls);
     let response = |response: &ChallengeResponse| HttpChallenge {
         host: response.host.clone(),
         token: response.token.clone(),
@@ -62,8 +63,12 @@ mod tests {
             text: "t.thumb".into(),
             by_tls,
         };
-        let (challenge_responses, certificates) = split(&[response("a.test", false), response("b.test", true)]);
-        assert_eq!(challenge_responses.iter().map(|response| response.host.as_str()).collect::<Vec<_>>(), ["a.test"]);
+        let (challenge_responses, certificates) =
+            split(&[response("a.test", false), response("b.test", true)]);
+        assert_eq!(
+            challenge_responses.iter().map(|response| response.host.as_str()).collect::<Vec<_>>(),
+            ["a.test"]
+        );
         let [certificate] = &certificates[..] else { panic!("{certificates:?}") };
         assert!(certificate.name == "b.test" && certificate.pem.contains("PRIVATE KEY"));
     }

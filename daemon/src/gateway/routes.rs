@@ -44,7 +44,12 @@ impl Routes {
         let nodes = table.routed.iter().flat_map(|routed| {
             routed.backends.iter().map(|backend| (task(routed.vni, backend), backend.node))
         });
-        Self { services, ports: ports.collect(), challenge_responses: table.challenge_responses.clone(), nodes: nodes.collect() }
+        Self {
+            services,
+            ports: ports.collect(),
+            challenge_responses: table.challenge_responses.clone(),
+            nodes: nodes.collect(),
+        }
     }
 
     /// The container ports that gateways connect to, by service. `table` must be the source of these routes.

@@ -4,7 +4,7 @@ use crate::clock;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use rswarm_control::admission::{self, RequestResult, Rejection, Request};
+use rswarm_control::admission::{self, Rejection, Request, RequestResult};
 use rswarm_control::level;
 use rswarm_control::state::{Change, Proposal, RequestId, State};
 use rswarm_control::time::Timestamp;

@@ -126,7 +126,9 @@ impl DeltaPublisher {
     /// The latest state, and all deltas after the given one if they are still retained.
     pub fn since(&self, number: u64) -> (Latest, Option<Vec<Arc<TableDelta>>>) {
         let deltas = self.deltas();
-        let later = || deltas.retained.iter().filter(|table_version| table_version.number > number).cloned().collect();
+        let later = || {
+            deltas.retained.iter().filter(|table_version| table_version.number > number).cloned().collect()
+        };
         (deltas.latest.clone(), (number >= deltas.forgotten).then(later))
     }
 
@@ -407,7 +409,8 @@ mod tests {
         let (tables, session_progress) = (DeltaPublisher::new(state.clone()), SessionProgress::new([]));
         let (report, mut tells) = mpsc::unbounded_channel();
         let sessions = state.nodes().map(|node| {
-            let (id, session_progress, report, tables) = (node.id, &session_progress, report.clone(), &tables);
+            let (id, session_progress, report, tables) =
+                (node.id, &session_progress, report.clone(), &tables);
             let wake = session_progress.open(id, 1).expect("there is no other");
             async move {
                 let mut index = 0;
@@ -473,7 +476,10 @@ mod tests {
         let deltas = tables.since(first.number).1.expect("nothing that it needs is forgotten");
         assert!(deltas.len() <= RETAINED_MAX);
         assert_eq!(deltas.iter().filter(|table_version| !table_version.parts.is_empty()).count(), 1);
-        assert!(deltas.iter().any(|table_version| table_version.touches(one)), "nor that it is to look at its tasks");
+        assert!(
+            deltas.iter().any(|table_version| table_version.touches(one)),
+            "nor that it is to look at its tasks"
+        );
         for _ in 0..RETAINED_MAX {
             commit_delta(another, &[Part::Nodes]);
         }

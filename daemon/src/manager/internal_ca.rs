@@ -8,7 +8,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, GeneralSubtree,
     IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints,
 };
-use rswarm_control::admission::{RequestResult, ContentSpec, Request};
+use rswarm_control::admission::{ContentSpec, Request, RequestResult};
 use rswarm_control::certificates::{self, INTERNAL_CA_SECRET, PRIVATE_DOMAINS};
 use rswarm_control::model::{ContentKind, Opaque};
 use std::time::{Duration, UNIX_EPOCH};

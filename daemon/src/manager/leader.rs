@@ -224,7 +224,8 @@ pub async fn keep_membership(cluster: Cluster, stop: CancellationToken) {
         let failed = match step {
             None => false,
             Some(Step::Add(id, member_id)) => {
-                let member = Member { id: RaftMember(id.0), addr: member_id.addr, node: member_id.node.to_string() };
+                let member =
+                    Member { id: RaftMember(id.0), addr: member_id.addr, node: member_id.node.to_string() };
                 tracing::info!(node = %member.node, addr = %member.addr, "adding a manager");
                 tokio::select! {
                     () = stop.cancelled() => return,

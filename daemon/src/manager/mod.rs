@@ -63,7 +63,8 @@ pub struct LogLocation {
 impl LogLocation {
     /// The settings of the log.
     pub fn config(&self) -> Config {
-        let defaults = Config::new(raft_dir(&self.state_dir), RaftId(self.member_id), ClusterTag(self.cluster.0));
+        let defaults =
+            Config::new(raft_dir(&self.state_dir), RaftId(self.member_id), ClusterTag(self.cluster.0));
         let paced = if self.patient { defaults.wide_area() } else { defaults };
         Config { epoch: self.epoch, ..paced }
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::raft_client::RaftClient;
-use rswarm_raft::{ResponseStream, Exchange, FRAME_BYTES_MAX, Frames, Log, Member, Transport, Unreachable};
+use rswarm_raft::{Exchange, FRAME_BYTES_MAX, Frames, Log, Member, ResponseStream, Transport, Unreachable};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;

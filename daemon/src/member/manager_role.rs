@@ -124,8 +124,13 @@ impl Member {
 
     /// Starts the manager with this member ID. A lost log is not an error: no manager runs, and the leader is notified.
     pub(super) async fn start_manager(&self, identity: &Identity, member_id: u64) -> Result<()> {
-        let log_location =
-            log_location(&self.state_dir, self.cluster, identity, member_id, self.host_services.config.patient);
+        let log_location = log_location(
+            &self.state_dir,
+            self.cluster,
+            identity,
+            member_id,
+            self.host_services.config.patient,
+        );
         match Manager::start(log_location, self.dialer.clone(), None).await {
             Ok(manager) => self.manager.store(Some(manager)),
             Err(error) => {
@@ -194,7 +199,8 @@ impl Member {
             identity.epoch = identity.epoch.max(list.epoch);
             identity.managers = list.managers.iter().map(Into::into).collect();
         })?;
-        let moves = should_manage && is_managing && before.raft_id.is_some_and(|member_id| member_id != list.raft_id);
+        let moves =
+            should_manage && is_managing && before.raft_id.is_some_and(|member_id| member_id != list.raft_id);
         if moves {
             tracing::info!(member_id = ?before.raft_id, "switching to a new Raft member ID");
             if let Some(manager) = self.manager.swap(None) {
@@ -290,8 +296,13 @@ impl Member {
             }
             manager.stop().await;
         }
-        let log_location =
-            log_location(&self.state_dir, self.cluster, &identity, member_id, self.host_services.config.patient);
+        let log_location = log_location(
+            &self.state_dir,
+            self.cluster,
+            &identity,
+            member_id,
+            self.host_services.config.patient,
+        );
         let me = rswarm_raft::Member {
             id: rswarm_raft::RaftId(member_id),
             addr: identity.advertise_addr.clone(),
@@ -326,8 +337,8 @@ impl Member {
         let manager = self.manager().context("this manager has stopped")?;
         let view = manager.cluster().view().clone();
         let mut watch = view.watch();
-        let reached = watch
-            .wait_for(|_| view.state().cluster().is_some_and(|cluster| cluster.epoch == epoch.0));
+        let reached =
+            watch.wait_for(|_| view.state().cluster().is_some_and(|cluster| cluster.epoch == epoch.0));
         tokio::time::timeout(LEADERSHIP_TIMEOUT, reached)
             .await
             .with_context(|| {

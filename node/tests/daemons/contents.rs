@@ -3,7 +3,7 @@
 mod capture;
 
 use crate::image_kit::Layer;
-use crate::image_kit::registry::{Door, Registry};
+use crate::image_kit::registry::{Auth, Registry};
 use crate::sandbox::{Node, Sandbox, cluster};
 use capture::Capture;
 use rswarm_control::model::{ContainerSpec, ContentFile, OnChange, ServiceSpec};
@@ -155,7 +155,7 @@ fn nodes_that_never_logged_in_pull_with_the_clusters_credentials() {
     let Some(sandbox) = Sandbox::open() else { return };
     let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
     let (image, _) = registry.offer("x", "1", &[Layer::new().file("what", "vault").end()]);
-    registry.guard(Door::Basic("Basic dTpw".into()));
+    registry.guard(Auth::Basic("Basic dTpw".into()));
     let nodes = cluster(&sandbox, 1, 1);
     let address = registry.address.to_string();
     create(&nodes[0], pb::ContentKind::Credential, &address, r#"{"username":"u","password":"p"}"#);

@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::image_kit::Layer;
-use crate::image_kit::registry::{Door, Registry};
+use crate::image_kit::registry::{Auth, Registry};
 use crate::sandbox::{Node, Sandbox, TIMEOUT};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rswarm::identity::Identity;
@@ -717,7 +717,7 @@ fn a_registry_without_credentials_rejects_the_task_in_its_own_words() {
     let Some(sandbox) = Sandbox::open() else { return };
     let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
     registry.offer("vault/web", "1", &[Layer::new().file("a", "").end()]);
-    registry.guard(Door::Basic("Basic dTpw".into()));
+    registry.guard(Auth::Basic("Basic dTpw".into()));
     let node = sandbox.manager("n1");
     let (host, message) = (registry.address.to_string(), "authentication required for the vault");
     let image = format!("{host}/vault/web:1");

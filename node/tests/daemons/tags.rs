@@ -4,7 +4,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::image_kit::registry::{Door, Registry};
+use crate::image_kit::registry::{Auth, Registry};
 use crate::image_kit::{Layer, docker_archive};
 use crate::sandbox::{Node, Ran, Sandbox, cluster};
 
@@ -101,7 +101,7 @@ fn a_login_on_the_manager_where_the_command_is_typed_is_enough_for_all_nodes() {
     let Some(sandbox) = Sandbox::open() else { return };
     let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
     let (image, _) = registry.offer("x", "1", &layers("vault"));
-    registry.guard(Door::Basic("Basic dTpw".into()));
+    registry.guard(Auth::Basic("Basic dTpw".into()));
     let nodes = cluster(&sandbox, 2, 1);
     let address = registry.address.to_string();
     nodes[1].rswarm(&["login", "-u", "u", "-p", "p", &address]).done();
@@ -172,9 +172,9 @@ fn an_expired_login_does_not_hide_the_clusters_credentials() {
     let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
     let (digest, _) = registry.offer("app", "1", &layers("1"));
     let (nodes, address) = (cluster(&sandbox, 2, 0), registry.address.to_string());
-    registry.guard(Door::Basic("Basic dTpw".into()));
+    registry.guard(Auth::Basic("Basic dTpw".into()));
     nodes[0].rswarm(&["login", "--cluster", "-u", "u", "-p", "p", &address]).done();
-    registry.guard(Door::Basic("Basic dTpx".into()));
+    registry.guard(Auth::Basic("Basic dTpx".into()));
     nodes[1].rswarm(&["login", "--cluster", "-u", "u", "-p", "q", &address]).done();
     nodes[1].rswarm(&["logout", &address]).done();
     let here = format!("node.id=={}", nodes[0].node_id());

@@ -1,7 +1,8 @@
 //! Messages and files of earlier versions remain readable. `tests/forms/VERSION` contains what that version
 //! wrote: a proposal with each kind of change, snapshots with each kind of record, each message of a node's
 //! session, and the list of all fields. `ADD_FORMS=1 cargo test -p rswarm-proto --test round_trip forms` adds
-//! missing ones under the current level; `0.1.0` has those of levels 1 to 6. Existing files never change.
+//! missing ones under the current level; `0.1.0` has those of levels 1 to 6. Existing files never change,
+//! except that the lists follow a renamed message or field: names are not part of the encoding.
 
 use super::strategies::Sample;
 use proptest::prelude::*;

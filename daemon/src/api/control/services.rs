@@ -6,7 +6,7 @@ use super::{Control, by, is_repeated, rejected, request_id, spec, updated, versi
 use crate::rpc::Reply;
 use crate::rpc::container_access::is_viewer;
 use rswarm_control::admission::{
-    RequestResult, Rejection, Request as AdmissionRequest, TaskSelection, find_service,
+    Rejection, Request as AdmissionRequest, RequestResult, TaskSelection, find_service,
 };
 use rswarm_control::model::{Service, Task};
 use rswarm_control::{NodeId, ServiceId, convergence, service_warnings, volumes};
@@ -35,7 +35,9 @@ impl Control {
         }
         let operation = AdmissionRequest::CreateService { spec, networks: request.networks };
         let (response, state, commit) = self.commit(request_id, by(request.author, operation)).await?;
-        let RequestResult::Service(id) = response else { return Err(Status::internal("no service was created")) };
+        let RequestResult::Service(id) = response else {
+            return Err(Status::internal("no service was created"));
+        };
         let version = state.service(id).map_or(0, |service| commit.version(service));
         let warnings = [warnings, service_warnings(&state, id)].concat();
         Ok(Response::new(pb::CreateServiceResponse { id: id.to_string(), warnings, version, images }))
@@ -140,7 +142,9 @@ impl Control {
             Some(stop_grace) => AdmissionRequest::RemoveServiceWithin { service: id, stop_grace },
         };
         let (response, _) = self.admit(request_id, operation).await?;
-        let RequestResult::Service(id) = response else { return Err(Status::internal("no service was removed")) };
+        let RequestResult::Service(id) = response else {
+            return Err(Status::internal("no service was removed"));
+        };
         Ok(Response::new(pb::RemoveServiceResponse { id: id.to_string(), name }))
     }
 

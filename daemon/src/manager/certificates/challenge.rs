@@ -85,7 +85,12 @@ async fn solve_via_gateways(orders: &Orders, host: &str, order: &mut Order, by_t
             let challenge =
                 challenge.context("the CA does not offer the required HTTP-01 or TLS-ALPN-01 challenge")?;
             let text = challenge.key_authorization().as_str().to_owned();
-            challenge_responses.push(ChallengeResponse { host: host.into(), token: challenge.token.clone(), text, by_tls });
+            challenge_responses.push(ChallengeResponse {
+                host: host.into(),
+                token: challenge.token.clone(),
+                text,
+                by_tls,
+            });
         }
     }
     if challenge_responses.is_empty() {

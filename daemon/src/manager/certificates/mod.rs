@@ -20,7 +20,7 @@ use crate::rpc::dial::Dialer;
 use anyhow::{Context as _, Result, bail};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use rswarm_control::admission::{RequestResult, ContentSpec, Request};
+use rswarm_control::admission::{ContentSpec, Request, RequestResult};
 use rswarm_control::certificates::{self, Issuer, OrderError};
 use rswarm_control::ids::PayloadId;
 use rswarm_control::model::{

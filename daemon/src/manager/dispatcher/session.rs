@@ -184,7 +184,9 @@ impl Session {
     ) -> Result<Option<u64>, ()> {
         let (state, index) = (&latest.state, latest.state.index());
         let is_touched = !session_state.holds()
-            || deltas.as_ref().is_none_or(|all| all.iter().any(|table_version| table_version.touches(self.node)));
+            || deltas
+                .as_ref()
+                .is_none_or(|all| all.iter().any(|table_version| table_version.touches(self.node)));
         let (message, ends) = if is_touched { session_state.hold(state, self.node) } else { (None, false) };
         let table = match self.follows_updates {
             true => {
